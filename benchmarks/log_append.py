@@ -21,9 +21,9 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicId, TopicPartition
 from ottla.records.builder import BatchBuilder
-from ottla.storage.files import LocalFileSystem
-from ottla.storage.inspection import InlineOffload
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.manager import LogManager
+from ottla.storage.tools.inspection import InlineOffload
 
 ROUNDS = 9
 PARTITION = TopicPartition("bench", 0)

@@ -13,7 +13,7 @@ import pytest
 
 from ottla.commitlog import CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
 from ottla.errors import KafkaStorageError, MessageTooLarge
-from ottla.storage.files import LocalFile, LocalFileSystem
+from ottla.storage.fs.files import LocalFile, LocalFileSystem
 
 VALUES = [b"hello", b"", b"world!"]
 GOLDEN = bytes.fromhex(

@@ -6,19 +6,13 @@ the package imports them from here.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
+
+from ottla.lazy_exports import lazy_exports
 
 if TYPE_CHECKING:
     from ottla.records.reading import Decoded, decode
 
 __all__ = ["Decoded", "decode"]
 
-_HOMES = {"Decoded": "ottla.records.reading", "decode": "ottla.records.reading"}
-
-
-def __getattr__(name: str) -> object:
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(home), name)
+__getattr__ = lazy_exports(__name__, dict.fromkeys(__all__, "records.reading"))

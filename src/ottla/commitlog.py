@@ -25,7 +25,7 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 from ottla.errors import CorruptMessage, KafkaStorageError, MessageTooLarge
-from ottla.storage.files import File, FileSystem, LocalFileSystem
+from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
 
 _HEADER: Final = struct.Struct(">QI")
 _INDEX_ENTRY: Final = struct.Struct(">QQ")

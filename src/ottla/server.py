@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.loop import LoopOffload, LoopTimers
 from ottla.broker.membership import LocalMembership
 from ottla.broker.metadata.control import (
     kraft_version_body,
@@ -30,6 +29,7 @@ from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
+from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
@@ -43,13 +43,13 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
-from ottla.storage.checkpoints import CorruptCheckpoint
-from ottla.storage.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
-from ottla.storage.files import FileSystem, LocalFileSystem
+from ottla.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
+from ottla.storage.kraft.quorum_state import CorruptQuorumState
+from ottla.storage.kraft.snapshots import ControlBodies
+from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
+from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
 from ottla.storage.manager import LogManager
-from ottla.storage.metadata_log import MetadataLog, find_metadata_directory, metadata_log_config
-from ottla.storage.metadata_snapshots import ControlBodies
-from ottla.storage.quorum_state import CorruptQuorumState
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 
 DRAIN_SECONDS: Final = 2.0
@@ -197,7 +197,7 @@ class Server:
         )
 
     def _take_over(self, logs: Sequence[TopicPartition]) -> None:
-        from ottla.broker.jafka_topics import take_over  # once in a directory's life
+        from ottla.broker.adapters.jafka_topics import take_over  # once in a directory's life
 
         assert self._metadata is not None
         try:
@@ -379,8 +379,10 @@ class Server:
 
 
 def _overlay(clock: Clock) -> FileSystem:
-    from ottla.storage.overlay import OverlayFileSystem  # few brokers write nothing
-    from ottla.storage.read_only_files import ReadOnlyFiles
+    from ottla.storage.fs.read_only import (
+        OverlayFileSystem,  # few brokers write nothing
+        ReadOnlyFiles,
+    )
 
     return OverlayFileSystem(ReadOnlyFiles(), clock)
 

@@ -54,7 +54,7 @@ async def _replay_on_new_broker(scenarios: list[Scenario], *, auto_create_topics
         }
         loop = asyncio.get_running_loop()
         assert isinstance(loop, MovedTimeLoop)
-        with patch("ottla.broker.loop.ThreadPoolExecutor", Threads):
+        with patch("ottla.broker.runtime.loop.ThreadPoolExecutor", Threads):
             server = Server(BrokerConfig.from_properties(settings), clock=LoopClock(loop))
         await server.start()
         loop.move_time()

@@ -1,5 +1,5 @@
 """Files that abandoned logs hold are closed after each module."""
 
-from tests.abandoned import close_abandoned_files
+from tests.support.abandoned import close_abandoned_files
 
 __all__ = ["close_abandoned_files"]

@@ -12,8 +12,16 @@ import pytest
 from ottla.errors import NONE
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.testing.clock import ManualClock
-from tests.group_wire import GROUP_SETTINGS, Member, committed, describe, find_coordinator, form_group, subscription
-from tests.wire import Room, batches_of, fetch_request, open_room
+from tests.support.group_wire import (
+    GROUP_SETTINGS,
+    Member,
+    committed,
+    describe,
+    find_coordinator,
+    form_group,
+    subscription,
+)
+from tests.support.wire import Room, batches_of, fetch_request, open_room
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 STEPS = [-HOUR_MS, DAY_MS]

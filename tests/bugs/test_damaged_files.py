@@ -16,11 +16,11 @@ from ottla.config.log_config import LogConfig
 from ottla.model import MAX_TIMESTAMP, AppendOrigin, TopicPartition
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.server import StartError
-from ottla.storage.files import LocalFileSystem
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
-from tests.process import KILL, SECONDS, TERM, started
 from tests.storage.harness import make_batch, make_manager
-from tests.wire import Room, batch, batches_of, open_room, room_at
+from tests.support.process import KILL, SECONDS, TERM, started
+from tests.support.wire import Room, batch, batches_of, open_room, room_at
 
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000
 BATCHES: Final = 24

@@ -18,10 +18,10 @@ from ottla.errors import KafkaStorageError
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla.server import Server
-from ottla.storage.files import LocalFileSystem
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem
-from tests.small_disk import SmallDisk
-from tests.wire import ACKS_ALL, Room, batch, room_at
+from tests.support.small_disk import SmallDisk
+from tests.support.wire import ACKS_ALL, Room, batch, room_at
 
 FULL = KafkaStorageError.code
 NEEDS_ROOM = {"append", "create", "write", "make_directory"}

@@ -31,7 +31,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.testing.clock import ManualClock
-from tests.group_wire import (
+from tests.support.group_wire import (
     GROUP_SETTINGS,
     Member,
     commit,
@@ -43,7 +43,7 @@ from tests.group_wire import (
     subscription,
     sync_all,
 )
-from tests.wire import SECONDS, Room, on_broker, open_room
+from tests.support.wire import SECONDS, Room, on_broker, open_room
 
 UNKNOWN_TOPIC_OR_PARTITION = 3
 NOT_COORDINATOR = 16

@@ -10,7 +10,7 @@ import pytest
 from ottla.records.batch import RecordBatch, split_batches, stamp
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
-from tests.wire import batches_of, open_room
+from tests.support.wire import batches_of, open_room
 
 COUNT = 12
 PER_BATCH = 3

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from ottla.client import Admin, Consumer, Producer, TopicPartition
-from ottla.client.groups import GroupDescription, PartitionLag
+from ottla.client.admin.groups import GroupDescription, PartitionLag
 from ottla.errors import GroupIdNotFound
 from ottla.testing.cluster import running_broker
 

@@ -19,8 +19,8 @@ from ottla.protocol.messages.fetch import ForgottenTopic
 from ottla.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.clock import ManualClock
-from tests.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
-from tests.wire import Peer, Room, batch, fetch_request, open_room
+from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
+from tests.support.wire import Peer, Room, batch, fetch_request, open_room
 
 ROUNDS = {"topics": 100, "many topics at once": 50, "groups": 300, "clients": 1_000, "producers": 1_000}
 AT_ONCE = 20
@@ -126,7 +126,7 @@ def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pyte
     """KAFKA-8392 "Fix old metrics leakage", KAFKA-5544 "LastStableOffsetLag metric should be removed when partition is
     deleted", KAFKA-7660 (sensors that stay): what lives long among things that do not grew until it died."""
     Router().served()  # imports what is not asked for below, which would count as well
-    monkeypatch.setattr("ottla.broker.telemetry.REMEMBERED_CLIENTS", 10)
+    monkeypatch.setattr("ottla.broker.admin.telemetry.REMEMBERED_CLIENTS", 10)
     come_and_go = COMINGS_AND_GOINGS[what]
     settings = {**SETTINGS, "log.dirs": str(tmp_path), "producer.id.expiration.ms": "3000"}
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ottla.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
-from tests.wire import Room, on_broker
+from tests.support.wire import Room, on_broker
 
 MANY = 300
 VOLUME_FROM_VERSION = 4

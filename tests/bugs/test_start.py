@@ -9,8 +9,8 @@ from pathlib import Path
 from benchmarks.processes import find_free_port
 from ottla.config.broker_config import BrokerConfig
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from tests.process import KILL, SECONDS, command, refused, started
-from tests.wire import open_room, room_at
+from tests.support.process import KILL, SECONDS, command, refused, started
+from tests.support.wire import open_room, room_at
 
 
 def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> None:

@@ -18,9 +18,9 @@ from ottla.client import (
     TopicPartition,
     sync,
 )
-from ottla.client.admin import CreatedTopic
+from ottla.client.admin.admin import CreatedTopic
 from ottla.client.errors import BufferFull, ClusterUnreachable, NotAssigned, RefusedWithBatch
-from ottla.client.offsets import OffsetAndTimestamp
+from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.clock import SystemClock
 from ottla.errors import (
     InvalidRecord,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.client.connection import format_address
-from ottla.client.topology import parse_bootstrap
+from ottla.client.metadata import parse_bootstrap
 
 
 @pytest.mark.parametrize(

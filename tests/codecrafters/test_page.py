@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks.processes import find_free_port
 from tests.codecrafters.files import lay_down
-from tests.pages import ROOT, is_like, left_to, steps
+from tests.support.pages import ROOT, is_like, left_to, steps
 
 FILE = "tests/codecrafters/test_page.py::"
 

@@ -17,7 +17,7 @@ from ottla.records.jafka import SetWalk
 from ottla.records.jafka_reading import count_records, fill_batch
 from ottla.records.reading import decode
 from tests.fuzz.mutation import fuzz, memory_within, mutated
-from tests.turns import finish
+from tests.support.turns import finish
 
 MEMORY_BYTES = 256 * 1024
 INFLATED_BYTES = 64 * 1024

@@ -14,8 +14,8 @@ from ottla.engine import ReadLimit
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import MAX_TIMESTAMP
 from ottla.records.legacy import split_any
-from ottla.storage.log import PartitionLog
-from ottla.storage.log_timestamps import offset_for_timestamp
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.timestamp_search import offset_for_timestamp
 from tests.fuzz.corpus import logs
 from tests.fuzz.mutation import fuzz, mutated
 from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log, take_bytes

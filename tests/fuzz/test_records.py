@@ -18,7 +18,7 @@ from ottla.records.rules import ProduceRules
 from ottla.records.validation import has_transactional_batch, validate_produced
 from tests.fuzz.corpus import batches
 from tests.fuzz.mutation import fuzz, memory_within, mutated
-from tests.wire import sign
+from tests.support.wire import sign
 
 NOW_MS = 1_750_000_000_000
 INFLATED_BYTES = 1 << 20

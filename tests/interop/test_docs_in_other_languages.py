@@ -12,7 +12,7 @@ import pytest
 
 from tests.interop.brokers import KAFKA_HOME, ROOT, Broker
 from tests.interop.clients.jvm import QUICK
-from tests.pages import SHOWN_ADDRESS, Block, left_to
+from tests.support.pages import SHOWN_ADDRESS, Block, left_to
 
 PAGES: Final = ROOT / "docs/how-to"
 GO_MODULE: Final = ROOT / "tests/interop/clients/go"

@@ -24,7 +24,7 @@ from typing import Final
 
 import pytest
 
-from tests.pages import ROOT, left_to
+from tests.support.pages import ROOT, left_to
 
 MOVED: Final = re.compile(r"(?<![\w./-])/(?=(?:opt/ottla|etc/(?:ottla|systemd)|var/lib/ottla|wheels|source)\b)")
 SECONDS: Final = 120.0

@@ -13,10 +13,10 @@ from contextlib import contextmanager
 import pytest
 
 from ottla.client import Admin, GroupSettings, TopicPartition, sync
+from ottla.client.admin.groups import GroupDescription
 from ottla.client.cluster import ClusterSettings
-from ottla.client.committed import OffsetAndMetadata
 from ottla.client.connection import ConnectionSettings
-from ottla.client.groups import GroupDescription
+from ottla.client.group.offsets import OffsetAndMetadata
 from tests.interop.brokers import KAFKA_HOME, Broker
 from tests.interop.clients.client import run
 from tests.interop.clients.console import QUICK_JVM

@@ -17,7 +17,7 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
 from ottla.client import sync
-from ottla.client.configs import ConfigResource
+from ottla.client.admin.configs import ConfigResource
 from ottla.errors import KafkaError
 from tests.interop.brokers import Broker
 from tests.interop.clients.jvm import OUR_CLASS_PATH, JavaProcess

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from ottla.client import Admin, Consumer, IsolationLevel, Producer, ProducerSettings, TopicPartition, sync
-from ottla.client.configs import ConfigResource, ConfigSource
+from ottla.client.admin.configs import ConfigResource, ConfigSource
+from ottla.client.admin.replicas import LogDirectory
+from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramMechanism
 from ottla.client.errors import RefusedWithBatch
-from ottla.client.offsets import OffsetAndTimestamp
-from ottla.client.replicas import LogDirectory
-from ottla.client.users import DEFAULT_ENTITY, QuotaEntity, ScramMechanism
+from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.errors import (
     ElectionNotNeeded,
     InvalidPartitions,

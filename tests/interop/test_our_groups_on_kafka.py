@@ -10,8 +10,8 @@ import asyncio
 import pytest
 
 from ottla.client import Admin, Consumer, GroupSettings, Producer, TopicPartition
-from ottla.client.committed import OffsetAndMetadata
-from ottla.client.groups import GroupDescription, GroupListing
+from ottla.client.admin.groups import GroupDescription, GroupListing
+from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.errors import GroupIdNotFound, NonEmptyGroup, UnknownMemberId
 from tests.interop.brokers import Broker
 

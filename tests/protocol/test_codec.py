@@ -43,7 +43,7 @@ from ottla.protocol.plans import ELEMENTS_A_STEP, StructCodec
 from ottla.protocol.primitives import UNLIMITED, WIDE_WINDOW_BYTES, Reader
 from ottla.protocol.schema import Message, UnknownTag
 from tests.protocol.kafka_data import Json, Shown, golden_cases, lines, message_types
-from tests.turns import finish
+from tests.support.turns import finish
 
 GOLDEN = {
     f"{kind}-{name}": cases

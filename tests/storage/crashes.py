@@ -22,8 +22,8 @@ from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
-from ottla.storage.directory import MetaProperties
-from ottla.storage.files import FileSystem
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.logdir.directory import MetaProperties
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut

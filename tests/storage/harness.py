@@ -16,14 +16,13 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import ReadResult, Sync
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TopicId, TopicPartition
 from ottla.records.builder import BatchBuilder
-from ottla.storage.files import FileSystem, LocalFile, LocalFileSystem
-from ottla.storage.flusher import Flusher
-from ottla.storage.host import LogHost
-from ottla.storage.log import PartitionLog
+from ottla.storage.flush.flusher import Flusher
+from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
+from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
+from ottla.storage.log.context import LogHost
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.manager import LogManager
-from ottla.storage.open_files import OpenFiles
-from ottla.storage.recovery import LoadPoint, load_log
-from ottla.storage.span import SegmentSpan
 from ottla.testing.clock import ManualClock
 
 GOLDEN = Path(__file__).parent.parent / "golden"

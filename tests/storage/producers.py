@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from ottla.storage.producer_state import ProducedBatch, ProducerState
+from ottla.storage.log.producer_state import ProducedBatch, ProducerState
 
 
 def describe_producers(states: Iterable[ProducerState]) -> list[dict[str, Any]]:

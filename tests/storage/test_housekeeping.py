@@ -59,7 +59,7 @@ def test_a_chore_that_meets_a_fault_ends_none_for_ever(tmp_path: Path, monkeypat
     kept = keep(tmp_path, small_segments())
     fill(kept, 4)
     with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, "ottla.storage.sweeper", None)
+        patch.setitem(sys.modules, "ottla.storage.cleanup.retention", None)
         with pytest.raises(ImportError):
             kept.advance(30)
     kept.advance(HOUR_MS / 1000 + 2)

@@ -14,10 +14,10 @@ from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPart
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from ottla.storage.directory import DirectoryError
-from ottla.storage.files import LocalFileSystem
-from ottla.storage.future_log import WHOLE_MARK
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
+from ottla.storage.partitions.future_log import WHOLE_MARK
 from ottla.testing.clock import ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem

@@ -11,17 +11,17 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from ottla.broker.fetch_sessions import MAX_SESSION_ID, FetchEntry, FetchSessions
-from ottla.broker.fetching import Fetching, FetchPlan, Reply
+from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchEntry, FetchSessions
+from ottla.broker.fetch.reader import Fetching, FetchPlan, Reply
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.features import SUPPORTED_FEATURES, FeatureRange
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, check_not_internal
 from ottla.broker.partition import Partition, PartitionRead
-from ottla.broker.purgatory import Purgatory, Waiting
 from ottla.broker.read_only import refuse_change
-from ottla.broker.turns import Steps, Turns
+from ottla.broker.runtime.purgatory import Purgatory, Waiting
+from ottla.broker.runtime.time_slices import Steps, Turns
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -36,10 +36,10 @@ from ottla.model import OFFSETS_TOPIC, ZERO_TOPIC_ID, IsolationLevel, TopicId, T
 from ottla.random_ids import random_below, random_uuid
 
 if TYPE_CHECKING:
-    from ottla.broker.administration import Administration
+    from ottla.broker.admin.administration import Administration
+    from ottla.broker.admin.telemetry import Telemetry
     from ottla.broker.groups.coordinator import GroupCoordinator
     from ottla.broker.metadata.alter_configs import AlterConfigsAnswer, ConfigAlteration
-    from ottla.broker.telemetry import Telemetry
 
 _log = logging.getLogger(__name__)
 
@@ -113,8 +113,8 @@ class Broker:
         if self._groups is None:
             from uuid import uuid4
 
+            from ottla.broker.groups.classic.rebalance import GroupServices
             from ottla.broker.groups.coordinator import GroupCoordinator
-            from ottla.broker.groups.rebalance import GroupServices
 
             self._groups = GroupCoordinator(
                 store=self._state,
@@ -129,7 +129,7 @@ class Broker:
     def administration(self) -> Administration:
         """What administrators ask for besides topics and settings."""
         if self._administration is None:
-            from ottla.broker.administration import Administration
+            from ottla.broker.admin.administration import Administration
 
             self._administration = Administration(self.metadata, self._log)
         return self._administration
@@ -138,7 +138,7 @@ class Broker:
     def telemetry(self) -> Telemetry:
         """What clients push of their own metrics."""
         if self._telemetry is None:
-            from ottla.broker.telemetry import Telemetry
+            from ottla.broker.admin.telemetry import Telemetry
 
             self._telemetry = Telemetry(self.clock, random_uuid)
         return self._telemetry
@@ -186,7 +186,7 @@ class Broker:
 
         The answer has one entry per alteration, in their order: None where it was done. Raises `KafkaStorageError`.
         """
-        from ottla.broker.loggers import alter_logger_resources
+        from ottla.broker.admin.loggers import alter_logger_resources
 
         for_loggers = [one for one in alterations if one.is_for_loggers]
         committed = self.metadata.alter_configs(

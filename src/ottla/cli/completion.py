@@ -27,7 +27,7 @@ def completion(shell: str) -> None:
     zsh:  ottla completion zsh > "${fpath[1]}/_ottla"
     fish: ottla completion fish > ~/.config/fish/completions/ottla.fish
     """
-    from ottla.cli.commands import COMPLETE_VARIABLE, PROGRAM, cli
+    from ottla.cli.registry import COMPLETE_VARIABLE, PROGRAM, cli
 
     kind = get_completion_class(shell)
     assert kind is not None

@@ -11,8 +11,7 @@ import sys
 from collections.abc import Sequence
 from io import TextIOWrapper
 
-from ottla.cli.interrupts import hold_off, take_again
-from ottla.cli.pipes import drop_output, open_missing
+from ottla.cli.common.process import drop_output, hold_off, open_missing, take_again
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -45,7 +44,7 @@ def _run(words: list[str]) -> int:
 
         sys.stdout.write(version_line() + "\n")
         return 0
-    from ottla.cli.commands import run_command
+    from ottla.cli.registry import run_command
 
     return run_command(words)
 

@@ -14,8 +14,8 @@ from typing import Final
 
 import click
 
-from ottla.cli.commands import COMMANDS, cli
 from ottla.cli.json_shapes import LINES, SHAPES, written
+from ottla.cli.registry import COMMANDS, cli
 from ottla.cli.serve import serve_parser
 
 HEAD: Final = """\

@@ -25,7 +25,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from ottla.cli.log_lines import LogLines
+from ottla.cli.log_format import LogLines
 from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties, parse_overrides
 from ottla.config.properties import decode_properties
 
@@ -94,7 +94,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
 
 def _node_that_left(directories: str) -> str:
     """The node id that the first of these directories belongs to; that of a new broker where it says none."""
-    from ottla.storage.directory import META_PROPERTIES
+    from ottla.storage.logdir.directory import META_PROPERTIES
 
     path = os.path.join(directories.split(",", maxsplit=1)[0].strip(), META_PROPERTIES)
     try:
@@ -142,7 +142,7 @@ def _run_loop(serve: Callable[[], Coroutine[Any, Any, int]]) -> int:
 
 async def _serve(config: BrokerConfig, *, is_read_only: bool) -> int:
     from ottla.server import Server, StartError
-    from ottla.storage.files import raise_descriptor_limit
+    from ottla.storage.fs.files import raise_descriptor_limit
 
     limit = raise_descriptor_limit()
     if limit < FEW_DESCRIPTORS:

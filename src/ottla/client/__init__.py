@@ -11,22 +11,22 @@ a command's help for nothing.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
+from ottla.lazy_exports import lazy_exports
 from ottla.model import IsolationLevel, TopicPartition
 
 if TYPE_CHECKING:
-    from ottla.client.admin import Admin
+    from ottla.client.admin.admin import Admin
     from ottla.client.cluster import ClusterSettings
-    from ottla.client.committed import OffsetAndMetadata
     from ottla.client.connection import ConnectionSettings
-    from ottla.client.consumer import Consumer
-    from ottla.client.consumer_record import ConsumerBatch, ConsumerRecord
-    from ottla.client.fetcher import FetchSettings
-    from ottla.client.membership import GroupSettings, RebalanceListener
-    from ottla.client.producer import Producer, ProducerSettings
-    from ottla.client.producer_batch import Delivery, RecordMetadata, Written
+    from ottla.client.consumer.consumer import Consumer
+    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
+    from ottla.client.group.membership import GroupSettings, RebalanceListener
+    from ottla.client.group.offsets import OffsetAndMetadata
+    from ottla.client.producer.batch import Delivery, RecordMetadata, Written
+    from ottla.client.producer.producer import Producer, ProducerSettings
 
 __all__ = [
     "Admin",
@@ -48,29 +48,22 @@ __all__ = [
     "Written",
 ]
 
-_HOMES: Final = {
-    "Admin": "admin",
+_MODULES: Final = {
+    "Admin": "admin.admin",
     "ClusterSettings": "cluster",
     "ConnectionSettings": "connection",
-    "Consumer": "consumer",
-    "ConsumerBatch": "consumer_record",
-    "ConsumerRecord": "consumer_record",
-    "Delivery": "producer_batch",
-    "FetchSettings": "fetcher",
-    "GroupSettings": "membership",
-    "OffsetAndMetadata": "committed",
-    "Producer": "producer",
-    "ProducerSettings": "producer",
-    "RebalanceListener": "membership",
-    "RecordMetadata": "producer_batch",
-    "Written": "producer_batch",
+    "Consumer": "consumer.consumer",
+    "ConsumerBatch": "consumer.records",
+    "ConsumerRecord": "consumer.records",
+    "Delivery": "producer.batch",
+    "FetchSettings": "consumer.fetcher",
+    "GroupSettings": "group.membership",
+    "OffsetAndMetadata": "group.offsets",
+    "Producer": "producer.producer",
+    "ProducerSettings": "producer.producer",
+    "RebalanceListener": "group.membership",
+    "RecordMetadata": "producer.batch",
+    "Written": "producer.batch",
 }
 
-
-def __getattr__(name: str) -> object:
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(f"{__name__}.{home}"), name)
-    globals()[name] = value
-    return value
+__getattr__ = lazy_exports(__name__, _MODULES)

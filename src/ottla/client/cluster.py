@@ -15,11 +15,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from ottla.client.connection import Connection, ConnectionSettings, format_address
-from ottla.client.dialer import Dialer
+from ottla.client.connection import Connection, ConnectionSettings, Dialer, format_address
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
-from ottla.client.topology import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.errors import (
     KafkaError,
     LeaderNotAvailable,

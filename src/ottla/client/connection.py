@@ -4,11 +4,16 @@ It sends requests, settles their futures in the order of the answers, and ends i
 comes is no Kafka. On opening it learns which versions the broker serves (KIP-35, KIP-511); every request is then sent
 in the highest version that both sides know. A broker that is asked too much says for how long to leave it in peace
 (KIP-219): requests are held back until then. Which broker to ask, and whether to ask again, is decided by `cluster`.
+
+Connections to addresses, none tried sooner than its last failures allow; the pauses grow (KIP-144).
+
+Which address, and what it stands for, is `cluster`'s business.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -17,6 +22,7 @@ from typing import Final, TypeVar, cast
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.retry import Backoff
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
@@ -290,3 +296,32 @@ def _reason(error: Exception) -> str:
     if isinstance(error, OSError) and error.strerror:
         return error.strerror[0].lower() + error.strerror[1:]
     return str(error) or type(error).__name__
+
+
+class Dialer:
+    """Opens connections and remembers how it went."""
+
+    __slots__ = ("_backoff", "_failures", "_retry_at", "_settings")
+
+    def __init__(self, settings: ConnectionSettings, backoff: Backoff) -> None:
+        self._settings = settings
+        self._backoff = backoff
+        self._failures: dict[str, int] = {}
+        self._retry_at: dict[str, float] = {}
+
+    async def connect(self, host: str, port: int) -> Connection:
+        """Connect, after the pause that is due. Raises `ConnectionLost` and what authentication raises."""
+        address = format_address(host, port)
+        loop = asyncio.get_running_loop()
+        wait = self._retry_at.get(address, 0.0) - loop.time()
+        if wait > 0:
+            await asyncio.sleep(wait)
+        try:
+            connection = await open_connection(host, port, self._settings)
+        except ConnectionLost:
+            failures = self._failures[address] = self._failures.get(address, 0) + 1
+            self._retry_at[address] = loop.time() + self._backoff.delay_seconds(failures, random.random)
+            raise
+        self._failures.pop(address, None)
+        self._retry_at.pop(address, None)
+        return connection

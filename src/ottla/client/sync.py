@@ -23,21 +23,21 @@ from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from ottla.client import admin as async_admin
-from ottla.client import consumer as async_consumer
-from ottla.client import producer as async_producer
-from ottla.client.admin import BROKER_DEFAULT, ClusterDescription, CreatedTopic
+from ottla.client.admin import admin as async_admin
+from ottla.client.admin.admin import BROKER_DEFAULT, ClusterDescription, CreatedTopic
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigValue
 from ottla.client.cluster import ClusterSettings
-from ottla.client.committed import OffsetAndMetadata
-from ottla.client.configs import ConfigEntry, ConfigResource, ConfigValue
-from ottla.client.consumer_record import ConsumerBatch, ConsumerRecord
-from ottla.client.fetcher import FetchSettings
-from ottla.client.membership import GroupSettings, RebalanceListener
-from ottla.client.offsets import OffsetAndTimestamp
-from ottla.client.producer import ProducerSettings
-from ottla.client.producer_batch import RecordMetadata
+from ottla.client.consumer import consumer as async_consumer
+from ottla.client.consumer.fetcher import FetchSettings
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
+from ottla.client.group.membership import GroupSettings, RebalanceListener
+from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.client.metadata import TopicInfo
+from ottla.client.producer import producer as async_producer
+from ottla.client.producer.batch import RecordMetadata
+from ottla.client.producer.producer import ProducerSettings
 from ottla.client.serializers import Deserializer, Serializer
-from ottla.client.topology import TopicInfo
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers

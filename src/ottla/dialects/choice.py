@@ -12,7 +12,7 @@ from ottla.dialects.session import Dialect
 from ottla.random_ids import random_below
 
 if TYPE_CHECKING:
-    from ottla.broker.jafka_topics import ByteLogs
+    from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.dialects.jafka.handlers import JafkaHandlers
 
 
@@ -59,7 +59,7 @@ class Dialects:
         return JafkaDialect(self._jafka, max_request_bytes)
 
     def _make_jafka(self) -> JafkaHandlers:
-        from ottla.broker.jafka_topics import JafkaTopics, JafkaTopicSettings
+        from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
         from ottla.dialects.jafka.handlers import JafkaHandlers
         from ottla.dialects.jafka.password import password_check
 

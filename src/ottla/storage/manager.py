@@ -44,38 +44,37 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.background import Background
-from ottla.storage.checkpointing import Checkpoint, Checkpointer
-from ottla.storage.checkpoints import (
+from ottla.storage.background_tasks import Background
+from ottla.storage.flush.flusher import Flusher, flushes_at_once
+from ottla.storage.fs.delayed_delete import Trash
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.context import LogHost
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.recovery import LoadPoint, load_log, run_recoveries, truncate_log
+from ottla.storage.log.segment import LOG_SUFFIX
+from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
-from ottla.storage.chores import Chores
-from ottla.storage.closing import close_log, flush_now, prepare_close
-from ottla.storage.directory import (
+from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
+from ottla.storage.logdir.directory import (
     DELETE_SUFFIX,
     JAFKA_SUFFIX,
     NO_BROKER_EPOCH,
     STRAY_SUFFIX,
     LogDirectory,
 )
-from ottla.storage.files import FileSystem
-from ottla.storage.flusher import Flusher, flushes_at_once
-from ottla.storage.future_log import FoundFuture
-from ottla.storage.host import LogHost
-from ottla.storage.log import PartitionLog
-from ottla.storage.log_timestamps import offset_for_timestamp
-from ottla.storage.making import Making
-from ottla.storage.moves import LogMoves
-from ottla.storage.open_files import OpenFiles
-from ottla.storage.place import Place, collect_checkpoints
-from ottla.storage.places import Places
-from ottla.storage.recoveries import run_recoveries
-from ottla.storage.recovery import LoadPoint, load_log, truncate_log
-from ottla.storage.segment import LOG_SUFFIX
-from ottla.storage.trash import Trash
+from ottla.storage.partitions.creation import Making
+from ottla.storage.partitions.future_log import FoundFuture
+from ottla.storage.partitions.location import Place, collect_checkpoints
+from ottla.storage.partitions.moves import LogMoves
+from ottla.storage.partitions.registry import Places
+from ottla.storage.scheduler import Chores
+from ottla.storage.shutdown import close_log, flush_now, prepare_close
 
 if TYPE_CHECKING:
-    from ottla.storage.jafka_logs import JafkaLogs
+    from ottla.storage.jafka.manager import JafkaLogs
 
 _log = logging.getLogger(__name__)
 
@@ -433,8 +432,8 @@ class LogManager:
     def jafka(self) -> JafkaLogs:
         """Who has the logs in Jafka's form; few brokers have any."""
         if self._jafka is None:
-            from ottla.storage.jafka_log import JafkaLogSettings
-            from ottla.storage.jafka_logs import JafkaLogs
+            from ottla.storage.jafka.log import JafkaLogSettings
+            from ottla.storage.jafka.manager import JafkaLogs
 
             self._jafka = JafkaLogs(self, self._host, JafkaLogSettings.from_config(self._jafka_config))
         return self._jafka

@@ -22,8 +22,8 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, marker_of
 from ottla.records.legacy import LegacyBatch, split_any
+from ottla.storage.log.segment import Segment
 from ottla.storage.manager import LogManager
-from ottla.storage.segment import Segment
 
 LOAD_BYTES: Final = 1024 * 1024
 """How much is read at once while loading (Kafka's `offsets.load.buffer.size` is 5 MB)."""

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Sequence
 from random import Random
 
-from ottla.storage.files import File, FileSystem, Lock
+from ottla.storage.fs.files import File, FileSystem, Lock
 
 
 class PowerCut(BaseException):

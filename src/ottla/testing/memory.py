@@ -154,7 +154,7 @@ class MemoryLock:
 
 
 class MemoryFileSystem:
-    """A `storage.files.FileSystem` in memory. Directories are durable at once: nothing here depends on theirs."""
+    """A `storage.fs.files.FileSystem` in memory. Directories are durable at once: nothing here depends on theirs."""
 
     __slots__ = ("_changes", "_clock", "_directories", "_durable_names", "_locks", "_names", "_opened", "sync_fails")
 

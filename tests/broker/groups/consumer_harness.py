@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from uuid import UUID
 
 from ottla.broker.groups.assignors import TopicIdPartition
-from ottla.broker.groups.consumer import ConsumerGroup
-from ottla.broker.groups.consumer_requests import Heartbeat, HeartbeatOutcome
+from ottla.broker.groups.classic.rebalance import GroupServices
+from ottla.broker.groups.consumer.group import ConsumerGroup
+from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.rebalance import GroupServices
 from ottla.broker.metadata.records import (
     ConfigRecord,
     FeatureLevelRecord,

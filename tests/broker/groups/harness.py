@@ -6,12 +6,9 @@ import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from ottla.broker.groups.classic import ClassicGroup
-from ottla.broker.groups.coordinator import GroupCoordinator
-from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offsets import OffsetToCommit
-from ottla.broker.groups.rebalance import GroupServices
-from ottla.broker.groups.requests import (
+from ottla.broker.groups.classic.group import ClassicGroup
+from ottla.broker.groups.classic.rebalance import GroupServices
+from ottla.broker.groups.classic.requests import (
     AssignmentProtocol,
     JoinOutcome,
     JoinRequest,
@@ -20,6 +17,9 @@ from ottla.broker.groups.requests import (
     SyncOutcome,
     SyncRequest,
 )
+from ottla.broker.groups.coordinator import GroupCoordinator
+from ottla.broker.groups.group import MemberClaim
+from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.groups.classic.requests import LeavingMember, SyncRequest
 from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.requests import LeavingMember, SyncRequest
 from ottla.engine import Shard, StateBatch
 from ottla.errors import KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition

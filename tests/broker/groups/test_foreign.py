@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from ottla.broker.groups.consumer_requests import HeartbeatOutcome
+from ottla.broker.groups.consumer.requests import HeartbeatOutcome
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import CommittedOffset, offset_record
 from ottla.broker.groups.shard import encode_group_record, tombstone

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.groups.classic import ClassicGroup
+from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.shard import encode_group_record
 from ottla.clock import Timers

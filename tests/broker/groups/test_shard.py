@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ottla.broker.groups.classic import ClassicGroup
+from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import CommittedOffset, offset_record, offset_tombstone
 from ottla.broker.groups.shard import GroupShard, encode_group_record, tombstone

@@ -41,7 +41,7 @@ from tests.broker.metadata.harness import (
     start,
     topic_id,
 )
-from tests.turns import finish
+from tests.support.turns import finish
 
 PRODUCER_IDS_TYPE, FEATURE_TYPE, REGISTER_TYPE = 15, 12, 0
 

@@ -33,7 +33,7 @@ from ottla.broker.metadata.state import MetadataState
 from ottla.config.resource_type import ResourceType
 from ottla.model import format_uuid
 from ottla.records.batch import split_batches
-from ottla.storage.metadata_snapshots import parse_snapshot_name
+from ottla.storage.kraft.snapshots import parse_snapshot_name
 from tests.broker.metadata.harness import CASES, LEVEL, NODE_ID, expectation, state_of, topic_id, unpack_metadata
 
 T1 = topic_id(1)

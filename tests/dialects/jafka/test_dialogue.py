@@ -13,19 +13,19 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.fetch_sessions import FetchEntry
-from ottla.broker.fetching import FetchPlan
+from ottla.broker.adapters.value_reader import STRETCH_BYTES, take_bytes
+from ottla.broker.fetch.fetch_sessions import FetchEntry
+from ottla.broker.fetch.reader import FetchPlan
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import PartitionRead
-from ottla.broker.purgatory import Waiting
-from ottla.broker.visible import STRETCH_BYTES, take_bytes
+from ottla.broker.runtime.purgatory import Waiting
 from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.turns import BusyClock
+from tests.support.turns import BusyClock
 
 SETTINGS = {
     "listeners": "PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:0,JAFKA_HTTP://127.0.0.1:0",

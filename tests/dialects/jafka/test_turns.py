@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.visible import read_values
 from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.test_dialogue import (
@@ -26,7 +26,7 @@ from tests.dialects.jafka.test_dialogue import (
     produce,
     text16,
 )
-from tests.turns import BusyClock
+from tests.support.turns import BusyClock
 
 ROOM = {"listener.name.jafka.socket.request.max.bytes": "100000000", "ottla.jafka.file.size": "1000000000"}
 

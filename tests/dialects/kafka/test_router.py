@@ -10,7 +10,7 @@ import pytest
 from ottla.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
 from ottla.dialects.kafka.router import HANDLERS, Router
 from ottla.protocol.apis import API, ApiKey
-from tests.dialects.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import Bench
 
 
 def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:

@@ -15,9 +15,9 @@ import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.turns import Turns
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.broker.runtime.time_slices import Turns
 from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import AT_ONCE_ELEMENTS, HELD_BYTES, MOST_ELEMENTS, KafkaSession
 from ottla.dialects.session import Part, Peer
@@ -36,10 +36,10 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.records.builder import BatchBuilder
-from ottla.storage.log import SPAN_FROM_BYTES
-from tests.dialects.handlers.harness import Bench
+from ottla.storage.log.partition_log import SPAN_FROM_BYTES
+from tests.dialects.kafka.handlers.harness import Bench
 from tests.storage.harness import ManualOffload
-from tests.turns import BusyClock
+from tests.support.turns import BusyClock
 
 TOPIC = "t"
 

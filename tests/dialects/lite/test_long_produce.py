@@ -11,8 +11,8 @@ from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.lite.codec import Produce
 from ottla.dialects.lite.handlers import VALUES_A_STEP, _append
 from ottla.errors import UnknownTopicOrPartition
-from tests.dialects.handlers.harness import Bench
-from tests.turns import finish
+from tests.dialects.kafka.handlers.harness import Bench
+from tests.support.turns import finish
 
 MANY = Produce("t", 0, [b"v"] * (VALUES_A_STEP + 1))
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import uvloop
 
+from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.visible import read_values
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.lite.test_lite import KEEP_ALIVE, SECONDS, connect
-from tests.turns import BusyClock
+from tests.support.turns import BusyClock
 
 TOPIC = struct.pack(">H", 1) + b"t"
 OFFSETS = struct.pack(">H", 5) + TOPIC + bytes(4)

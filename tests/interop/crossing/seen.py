@@ -24,7 +24,7 @@ from ottla.protocol.messages.describe_user_scram_credentials import DescribeUser
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from ottla.records.batch import split_batches
-from tests.wire import Room, fetch_request, room_at
+from tests.support.wire import Room, fetch_request, room_at
 
 READ_COMMITTED: Final = 1
 TOPIC_RESOURCE: Final = 2

@@ -36,7 +36,7 @@ from ottla.protocol.messages.alter_client_quotas import (
 )
 from tests.interop.clients import Codec
 from tests.interop.crossing.seen import WAIT_SECONDS
-from tests.wire import room_at
+from tests.support.wire import room_at
 
 CODECS: Final[tuple[Codec, ...]] = ("none", "gzip", "snappy", "lz4", "zstd")
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000

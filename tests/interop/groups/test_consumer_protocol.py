@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from ottla.client import Admin
-from ottla.client.groups import GroupDescription
+from ottla.client.admin.groups import GroupDescription
 from tests.interop.brokers import Broker
 from tests.interop.groups.members import MemberProcess, wait_until
 from tests.interop.groups.test_groups import PARTITIONS, SETTINGS, produce, values, wait_for_commits, wait_for_records

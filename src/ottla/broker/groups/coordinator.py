@@ -18,21 +18,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.broker.groups.classic import ClassicGroup
-from ottla.broker.groups.classic_members import ClassicMembers
-from ottla.broker.groups.consumer import ConsumerGroup
-from ottla.broker.groups.consumer_description import DescribedConsumerGroup, describe_consumer_group
-from ottla.broker.groups.consumer_requests import Heartbeat, HeartbeatReply, check_heartbeat
-from ottla.broker.groups.consumer_sessions import ConsumerProtocol
-from ottla.broker.groups.deadlines import Deadline
-from ottla.broker.groups.foreign import ForeignGroup
-from ottla.broker.groups.group import Group, GroupType, MemberClaim
-from ottla.broker.groups.group_settings import GroupSettings
-from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.offset_commits import OffsetCommits
-from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
-from ottla.broker.groups.rebalance import ClassicProtocol, GroupServices
-from ottla.broker.groups.requests import (
+from ottla.broker.groups.classic.group import ClassicGroup
+from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
+from ottla.broker.groups.classic.requests import (
     JoinOutcome,
     JoinReply,
     JoinRequest,
@@ -42,6 +30,18 @@ from ottla.broker.groups.requests import (
     SyncReply,
     SyncRequest,
 )
+from ottla.broker.groups.consumer.classic_members import ClassicMembers
+from ottla.broker.groups.consumer.describe import DescribedConsumerGroup, describe_consumer_group
+from ottla.broker.groups.consumer.group import ConsumerGroup
+from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatReply, check_heartbeat
+from ottla.broker.groups.consumer.service import ConsumerProtocol
+from ottla.broker.groups.deadlines import Deadline
+from ottla.broker.groups.foreign import ForeignGroup
+from ottla.broker.groups.group import Group, GroupType, MemberClaim
+from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.offset_commits import OffsetCommits
+from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard, coordinator_error
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.read_only import refuse_change

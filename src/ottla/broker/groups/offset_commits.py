@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from ottla.broker.groups.assignors import TopicIdPartition
+from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group, MemberClaim
 from ottla.broker.groups.offsets import (
     NO_EXPIRY,
@@ -20,7 +21,6 @@ from ottla.broker.groups.offsets import (
     offset_record,
     offset_tombstone,
 )
-from ottla.broker.groups.rebalance import GroupServices
 from ottla.broker.groups.shard import GroupShard, coordinator_error
 from ottla.errors import (
     GroupIdNotFound,

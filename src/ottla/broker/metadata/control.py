@@ -1,6 +1,6 @@
 """The bodies of KRaft's control records, for the log to keep: who leads, who votes, where a snapshot begins and ends.
 
-Encodes and decodes only. The log (`storage.metadata_log`) decides when each is written and puts the keys in front.
+Encodes and decodes only. The log (`storage.kraft.log`) decides when each is written and puts the keys in front.
 """
 
 from __future__ import annotations

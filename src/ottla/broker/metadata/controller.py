@@ -48,7 +48,7 @@ from ottla.broker.metadata.registration import (
 from ottla.broker.metadata.snapshot_timer import SnapshotTimer
 from ottla.broker.metadata.state import MetadataState
 from ottla.broker.read_only import refuse_change
-from ottla.broker.turns import Steps, at_once
+from ottla.broker.runtime.time_slices import Steps, at_once
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
@@ -82,7 +82,7 @@ AnswerT = TypeVar("AnswerT")
 
 
 class MetadataStore(StateStore, Protocol):
-    """A state store that knows where its metadata shard stands; local: `storage.metadata_log`."""
+    """A state store that knows where its metadata shard stands; local: `storage.kraft.log`."""
 
     @property
     def next_offset(self) -> int: ...

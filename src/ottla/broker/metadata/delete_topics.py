@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.records import MetadataRecord, RemoveTopicRecord
-from ottla.broker.turns import Steps, at_once
+from ottla.broker.runtime.time_slices import Steps, at_once
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicId, format_uuid
 

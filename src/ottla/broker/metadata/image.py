@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from ottla.broker.metadata.access_rules import AccessRules
+from ottla.broker.metadata.acls import AccessRules
 from ottla.broker.metadata.client_quotas import ClientQuotas
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from itertools import chain
 from typing import Any, Final, cast
 
-from ottla.broker.metadata.access_rules import AccessRules
+from ottla.broker.metadata.acls import AccessRules
 from ottla.broker.metadata.client_quotas import ClientQuotas
 from ottla.broker.metadata.features import METADATA_VERSION, SUPPORTED_FEATURES
 from ottla.broker.metadata.image import BrokerImage, ListenerImage, PartitionImage, TopicImage

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, TypeVar
 
-from ottla.broker.turns import Steps
+from ottla.broker.runtime.time_slices import Steps
 
 PARTS_A_STEP: Final = 64
 

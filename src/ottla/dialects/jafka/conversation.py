@@ -12,7 +12,7 @@ import logging
 from abc import ABC, abstractmethod
 from typing import Final
 
-from ottla.broker.turns import Steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Carrier, Peer

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ottla.broker.jafka_topics import ByteLog, JafkaTopics
+from ottla.broker.adapters.jafka_topics import ByteLog, JafkaTopics
 from ottla.broker.metadata.topic_names import check_not_internal, is_legal_topic_name
 from ottla.broker.partition import Partition
-from ottla.broker.turns import Steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import (
     Create,
     Delete,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.turns import Steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed, Produce, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers

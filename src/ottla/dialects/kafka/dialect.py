@@ -6,7 +6,7 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Carrier, Peer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ottla.dialects.kafka.answers import LaterAnswer
+from ottla.dialects.kafka.responses import LaterAnswer
 from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.protocol.schema import Message

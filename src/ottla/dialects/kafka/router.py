@@ -11,8 +11,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Final, NamedTuple, cast
 
-from ottla.dialects.kafka.answers import Handler
 from ottla.dialects.kafka.handlers import api_versions
+from ottla.dialects.kafka.responses import Handler
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
@@ -48,9 +48,9 @@ HANDLERS: Final[dict[ApiKey, str]] = {
     ApiKey.DELETE_RECORDS: "delete_records.handle",
     ApiKey.INIT_PRODUCER_ID: "init_producer_id.handle",
     ApiKey.OFFSET_FOR_LEADER_EPOCH: "offset_for_leader_epoch.handle",
-    ApiKey.DESCRIBE_ACLS: "access_rules.describe",
-    ApiKey.CREATE_ACLS: "access_rules.create",
-    ApiKey.DELETE_ACLS: "access_rules.delete",
+    ApiKey.DESCRIBE_ACLS: "acls.describe",
+    ApiKey.CREATE_ACLS: "acls.create",
+    ApiKey.DELETE_ACLS: "acls.delete",
     ApiKey.DESCRIBE_CONFIGS: "describe_configs.handle",
     ApiKey.ALTER_CONFIGS: "alter_configs.handle",
     ApiKey.ALTER_REPLICA_LOG_DIRS: "alter_replica_log_dirs.handle",

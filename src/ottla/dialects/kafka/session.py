@@ -6,7 +6,7 @@ it are answered, and nothing is begun after it until it is. While something must
 answers, received frames are held, and beyond `HELD_BYTES` nothing more is received.
 
 Nobody else waits for long on what one connection asks, be it one huge request or very many small ones: requests are
-answered until the turn is over (`broker.turns`), and one that has many elements is decoded, answered and encoded in
+answered until the time slice ends, and one that has many elements is decoded, answered and encoded in
 steps, during which its connection's other requests wait.
 
 What a client sends that is not Kafka, or not served, ends the connection, as in Kafka; ApiVersions alone is answered in
@@ -21,10 +21,10 @@ from collections.abc import Generator
 from functools import partial
 from typing import Final, NamedTuple, cast
 
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext, Settled
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS, answer_usual
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.session import Carrier, Part
 from ottla.protocol.apis import ApiKey

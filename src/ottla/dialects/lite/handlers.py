@@ -12,11 +12,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.metadata.topic_names import check_not_internal
-from ottla.broker.turns import Steps
-from ottla.broker.value_fetch import ValueFetch
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.lite.codec import CreateTopic, Fetch, Produce, Request, encode_values
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, MessageTooLarge, UnknownServerError

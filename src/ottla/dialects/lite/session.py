@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
-from ottla.broker.value_fetch import ValueFetch
 from ottla.dialects.lite.codec import encode_error, read_request
 from ottla.dialects.lite.handlers import handle
 from ottla.dialects.session import Carrier, Peer

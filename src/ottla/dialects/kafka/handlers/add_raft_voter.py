@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.broker.metadata.quorum import QuorumListener, Voter, refuse_new_voter
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse
 
 

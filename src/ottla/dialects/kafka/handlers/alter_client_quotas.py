@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaAnswer
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,

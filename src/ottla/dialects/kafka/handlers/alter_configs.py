@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.config.alter import Operation
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_configs import (
     AlterConfigsRequest,

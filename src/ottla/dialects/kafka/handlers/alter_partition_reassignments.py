@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ottla.broker.metadata.reassign_partitions import Reassignment
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,

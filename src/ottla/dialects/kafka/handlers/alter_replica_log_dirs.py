@@ -5,8 +5,8 @@ Each partition has one row. Of a partition that is asked for twice the last dire
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.answers import RequestContext
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import NONE, KafkaError
 from ottla.model import TopicPartition
 from ottla.protocol.messages.alter_replica_log_dirs import (

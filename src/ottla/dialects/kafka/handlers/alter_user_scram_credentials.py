@@ -8,8 +8,8 @@ from ottla.broker.metadata.alter_scram_users import (
     CredentialUpsertion,
     ScramAnswer,
 )
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from ottla.dialects.kafka.answers import Handler, RequestContext
+from ottla.dialects.kafka.responses import Handler, RequestContext
 from ottla.errors import InvalidRequest, RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.api_versions import (

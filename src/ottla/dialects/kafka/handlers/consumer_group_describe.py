@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ottla.broker.groups.consumer_description import AssignedTopic, DescribedConsumerGroup, DescribedMember
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import RequestContext, rows_in_steps
+from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
+from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
 from ottla.errors import InvalidGroupId, KafkaError
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,

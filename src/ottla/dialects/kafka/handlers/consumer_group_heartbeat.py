@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from ottla.broker.groups.assignors import Assignment as Partitions
-from ottla.broker.groups.consumer_member import by_topic, of_topics
-from ottla.broker.groups.consumer_requests import Heartbeat, HeartbeatOutcome
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
+from ottla.broker.groups.consumer.member import by_topic, of_topics
+from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.dialects.kafka.handlers.group_rows import client_host, complete_once
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError, NotCoordinator
 from ottla.protocol.messages.consumer_group_heartbeat import (
     Assignment,

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Mapping
 
 from ottla.broker.metadata.create_partitions import GrownTopic
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.protocol.messages.create_partitions import (
     CreatePartitionsRequest,

@@ -13,9 +13,9 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import RequestContext, Settled, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import METADATA_TOPIC
 from ottla.protocol.messages.create_topics import (

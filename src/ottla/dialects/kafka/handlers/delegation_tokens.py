@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import DelegationTokenRequestNotAllowed
 from ottla.protocol.messages.create_delegation_token import (
     CreateDelegationTokenRequest,

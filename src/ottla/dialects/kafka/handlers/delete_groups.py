@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 

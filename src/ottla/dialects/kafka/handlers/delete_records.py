@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, RequestContext, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext, rows_in_steps
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET
 from ottla.protocol.messages.delete_records import (

@@ -6,9 +6,9 @@ from collections import Counter
 from typing import Final
 
 from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, reference_error
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import RequestContext, Settled, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
 from ottla.errors import InvalidRequest, KafkaError, RequestTimedOut, TopicDeletionDisabled
 from ottla.model import TopicId
 from ottla.protocol.messages.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse

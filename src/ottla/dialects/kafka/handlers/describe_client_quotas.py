@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.broker.metadata.client_quotas import QuotaFilter
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.describe_client_quotas import (
     DescribeClientQuotasRequest,

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.dialects.kafka.answers import RequestContext
 from ottla.dialects.kafka.authorized_operations import CLUSTER_OPERATIONS
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError, MismatchedEndpointType, UnsupportedEndpointType
 from ottla.protocol.messages.describe_cluster import (
     DescribeClusterBroker,

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ottla.broker.admin.loggers import describe_loggers
 from ottla.broker.broker import Broker
-from ottla.broker.loggers import describe_loggers
 from ottla.broker.metadata.topic_names import check_topic_name
-from ottla.broker.turns import Steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.config.alter import check_resource
 from ottla.config.describe import (
     ConfigEntry,
@@ -25,7 +25,7 @@ from ottla.config.describe import (
 )
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import Scope
-from ottla.dialects.kafka.answers import RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.classic import ClassicGroup, ClassicState
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import RequestContext, rows_in_steps
+from ottla.broker.groups.classic.group import ClassicGroup, ClassicState
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
+from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.protocol.messages.describe_groups import (
     DescribedGroup,

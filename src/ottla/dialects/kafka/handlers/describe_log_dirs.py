@@ -6,9 +6,9 @@ what it lacks. From v5 on a directory tells whether it takes new partitions (KIP
 
 from __future__ import annotations
 
-from ottla.broker.administration import Administration
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.broker.admin.administration import Administration
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.engine import LogDirectoryFacts
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition

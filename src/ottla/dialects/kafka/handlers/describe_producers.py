@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 
 from ottla.broker.metadata.topic_names import check_topic_name
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, RequestContext, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext, rows_in_steps
 from ottla.engine import ActiveProducer
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_producers import (

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.metadata.quorum import QuorumImage
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import METADATA_TOPIC
 from ottla.protocol.messages.describe_quorum import (

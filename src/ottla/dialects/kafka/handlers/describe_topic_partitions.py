@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import is_legal_topic_name
-from ottla.dialects.kafka.answers import RequestContext
 from ottla.dialects.kafka.authorized_operations import TOPIC_OPERATIONS
 from ottla.dialects.kafka.handlers.metadata import offline_replicas
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_topic_partitions import (
     Cursor,

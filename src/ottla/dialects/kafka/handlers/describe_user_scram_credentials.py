@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from ottla.broker.metadata.scram_users import ScramUsers
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import DuplicateResource, KafkaError, ResourceNotFound
 from ottla.protocol.messages.describe_user_scram_credentials import (
     CredentialInfo,

@@ -13,7 +13,7 @@ from ottla.broker.metadata.elect_leaders import (
     elections_needed,
 )
 from ottla.broker.metadata.image import MetadataView
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import InvalidRequest, KafkaError
 from ottla.protocol.messages.elect_leaders import (
     ElectLeadersRequest,

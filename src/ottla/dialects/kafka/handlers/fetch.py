@@ -11,13 +11,13 @@ from collections.abc import Generator, Iterable, Sequence
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.fetch_sessions import FetchContext, FetchEntry, PartitionKey
-from ottla.broker.fetching import FetchPlan
+from ottla.broker.fetch.fetch_sessions import FetchContext, FetchEntry, PartitionKey
+from ottla.broker.fetch.reader import FetchPlan
 from ottla.broker.partition import PartitionRead, unknown_read
-from ottla.broker.purgatory import Waiting
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
+from ottla.broker.runtime.purgatory import Waiting
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
 from ottla.errors import (
     FencedLeaderEpoch,
     InvalidFetchSessionEpoch,

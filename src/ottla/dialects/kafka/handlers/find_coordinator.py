@@ -11,9 +11,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import RequestContext, Settled, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
 from ottla.engine import BrokerEndpoint
 from ottla.errors import CoordinatorNotAvailable, InvalidRequest, KafkaError
 from ottla.model import parse_uuid

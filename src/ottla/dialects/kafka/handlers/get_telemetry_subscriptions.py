@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.telemetry import PUSH_INTERVAL_MS, SUBSCRIPTION_ID, TelemetryCompression
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.broker.admin.telemetry import PUSH_INTERVAL_MS, SUBSCRIPTION_ID, TelemetryCompression
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.get_telemetry_subscriptions import (
     GetTelemetrySubscriptionsRequest,

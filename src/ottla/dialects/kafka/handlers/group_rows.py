@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.schema import Message
 

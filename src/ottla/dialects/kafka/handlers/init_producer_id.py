@@ -6,8 +6,8 @@ not count then. A transactional id is checked as Kafka checks it, and then has n
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import CoordinatorNotAvailable, InvalidRequest, InvalidTransactionTimeout, KafkaError
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse

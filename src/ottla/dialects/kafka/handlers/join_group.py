@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.requests import AssignmentProtocol, JoinOutcome, JoinRequest
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
+from ottla.broker.groups.classic.requests import AssignmentProtocol, JoinOutcome, JoinRequest
 from ottla.dialects.kafka.handlers.group_rows import client_host, code_of, complete_once
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import NotCoordinator
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.requests import LeaveOutcome, LeavingMember
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
+from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
 from ottla.dialects.kafka.handlers.group_rows import code_of
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 

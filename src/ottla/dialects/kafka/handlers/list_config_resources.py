@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.config.resource_type import ResourceType
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.messages.list_config_resources import (
     ConfigResource,

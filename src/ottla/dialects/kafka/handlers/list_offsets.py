@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, RequestContext
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext
 from ottla.errors import InvalidRequest, KafkaError, UnsupportedVersion
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,

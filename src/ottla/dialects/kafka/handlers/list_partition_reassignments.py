@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from ottla.broker.metadata.image import MetadataView, PartitionImage
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,

@@ -16,9 +16,9 @@ from typing import Final
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, RequestContext
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import CLUSTER_OPERATIONS, TOPIC_OPERATIONS
+from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext
 from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID, TopicId
 from ottla.protocol.messages.metadata import (

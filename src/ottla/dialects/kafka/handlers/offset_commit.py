@@ -14,9 +14,9 @@ from typing import Final
 from ottla.broker.broker import Topic
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext, Settled, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled, rows_in_steps
 from ottla.errors import (
     KafkaError,
     UnknownTopicId,

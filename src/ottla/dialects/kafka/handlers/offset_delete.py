@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.handlers.group_rows import code_of
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_delete import (

@@ -14,8 +14,8 @@ from typing import Final
 from ottla.broker.broker import Broker
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import ROWS_A_STEP, LaterAnswer, RequestContext, Settled, rows_in_steps
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled, rows_in_steps
 from ottla.errors import KafkaError, UnknownTopicId, UnstableOffsetCommit
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_fetch import (

@@ -22,10 +22,10 @@ from librt.strings import BytesWriter
 
 from ottla.broker.broker import Topic
 from ottla.broker.partition import Partition
-from ottla.broker.turns import Steps
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext, Settled
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection, error_code
-from ottla.dialects.kafka.handlers.produce_repeats import OnceEach, is_sound
+from ottla.dialects.kafka.handlers.produce_duplicates import OnceEach, is_sound
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled
 from ottla.dialects.session import Part
 from ottla.engine import Ticket
 from ottla.errors import (

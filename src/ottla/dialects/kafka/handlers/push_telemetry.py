@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.push_telemetry import PushTelemetryRequest, PushTelemetryResponse
 

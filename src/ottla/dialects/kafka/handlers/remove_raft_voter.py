@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.broker.metadata.quorum import refuse_voter_removal
-from ottla.dialects.kafka.answers import RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest, RemoveRaftVoterResponse
 
 

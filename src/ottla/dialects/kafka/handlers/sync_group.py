@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.requests import SyncOutcome, SyncRequest
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
+from ottla.broker.groups.classic.requests import SyncOutcome, SyncRequest
 from ottla.dialects.kafka.handlers.group_rows import code_of, complete_once
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import InconsistentGroupProtocol, NotCoordinator
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 

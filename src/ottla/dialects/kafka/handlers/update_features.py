@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ottla.broker.metadata.features import KRAFT_VERSION, METADATA_VERSION
 from ottla.broker.metadata.update_features import FeatureUpdate, UpgradeType
-from ottla.dialects.kafka.answers import LaterAnswer, RequestContext
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.update_features import (
     FeatureUpdateKey,

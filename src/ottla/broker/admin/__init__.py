@@ -1,0 +1,1 @@
+"""Administrative operations, logger levels and client telemetry."""

@@ -1,0 +1,1 @@
+"""Fetch processing and fetch sessions."""

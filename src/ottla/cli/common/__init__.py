@@ -1,0 +1,1 @@
+"""Options, input, output and signal handling that commands share."""

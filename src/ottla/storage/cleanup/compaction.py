@@ -1,0 +1,427 @@
+"""`Compaction`: one pass over one log, from the segments that it has to those that take their place.
+
+Planned on the owner's loop from what the log knows, run in steps on a thread, which touches nothing of the log but
+leased files. First the keys of the dirty part are read into the offset map, as far as that has room; then segments are
+grouped so that each group makes one segment of ordinary size, and rewritten. What stays is `cleaned_records`'s
+decision, how the new files take their place is `swap`'s; who compacts when is `cleaner`'s.
+
+What of a log stays when it is compacted: the rules for records, batches and transactions.
+
+Pure decisions, Kafka's own:
+
+* A record stays when its key has no newer one in the part that was read into the offset map, or lies behind that part.
+* A record without a value stays until its batch's delete horizon, which `records.filter` sets at its first pass.
+* Records of aborted transactions go. A marker stays while there may be records of its transaction, and after that until
+  its own delete horizon (KIP-534).
+* The newest batch of each producer stays, if only as a header, since it says where the producer's sequence was.
+* Records without a key, which came while the topic was not compacted, go.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from ottla.errors import InvalidRecord, KafkaStorageError
+from ottla.records.batch import CURRENT_MAGIC, MAGIC_AT, RecordBatch
+from ottla.records.control import ControlType, marker_of
+from ottla.records.filter import BatchRetention, filter_batches, outlines
+from ottla.records.legacy import LegacyBatch, split_any, valid_bytes
+from ottla.records.record import Record
+from ottla.storage.cleanup.offset_map import OffsetMap
+from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.log.index import MAX_RELATIVE_OFFSET
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, OFFSET_INDEX_SUFFIX, Segment
+from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
+
+_NEVER_MS: Final = 2**63 - 1
+
+READ_BYTES: Final = 1 << 20
+_LENGTH_AT: Final = 8
+_ANY_SIZE: Final = 2**31 - 1
+
+
+class LastRecord(NamedTuple):
+    """Where a producer's newest data batch ends (None when only markers are known), and its epoch."""
+
+    last_data_offset: int | None
+    producer_epoch: int
+
+
+def last_records(producers: ProducerStates) -> dict[int, LastRecord]:
+    """Return the newest batch of every producer that a log knows."""
+    return {
+        state.producer_id: LastRecord(state.batches[-1].last_offset if state.batches else None, state.producer_epoch)
+        for state in producers
+    }
+
+
+class CleanedTransactions:
+    """The transactions that a pass over a log in the order of its offsets meets."""
+
+    __slots__ = ("_aborted", "_committed", "_observed", "_upcoming", "index")
+
+    def __init__(self, aborted: Iterable[AbortedTxn]) -> None:
+        """`aborted` are those that have records in the range of the pass; their markers may lie behind it."""
+        self.index: TransactionIndex | None = None
+        """Takes the aborted transactions of which something is left."""
+        self._upcoming = deque(sorted(set(aborted), key=lambda txn: txn.first_offset))
+        self._aborted: dict[int, AbortedTxn] = {}
+        """By producer id, those whose markers are still to come."""
+        self._observed: set[int] = set()
+        """Producers of these of which a batch was met."""
+        self._committed: set[int] = set()
+
+    def meet_batch(self, batch: RecordBatch) -> bool:
+        """Note a data batch; True when its records belong to an aborted transaction."""
+        self._begin_up_to(batch.last_offset)
+        if not batch.is_transactional:
+            return False
+        if batch.producer_id in self._aborted:
+            self._observed.add(batch.producer_id)
+            return True
+        self._committed.add(batch.producer_id)
+        return False
+
+    def meet_control_batch(self, batch: RecordBatch) -> bool:
+        """Note a control batch; True when nothing is left of the transaction that it ends."""
+        self._begin_up_to(batch.last_offset)
+        try:
+            marker = marker_of(batch)
+        except InvalidRecord:
+            return False
+        if marker is None:
+            return True  # its record went in an earlier pass
+        producer_id = batch.producer_id
+        if marker.type is not ControlType.ABORT:
+            is_empty = producer_id not in self._committed
+            self._committed.discard(producer_id)
+            return is_empty
+        aborted = self._aborted.pop(producer_id, None)
+        if aborted is None or producer_id not in self._observed:
+            return True
+        self._observed.discard(producer_id)
+        if self.index is not None:
+            self.index.append(aborted)
+        return False
+
+    def _begin_up_to(self, offset: int) -> None:
+        while self._upcoming and self._upcoming[0].first_offset <= offset:
+            txn = self._upcoming.popleft()
+            self._aborted.setdefault(txn.producer_id, txn)
+
+
+class CompactionFilter:
+    """The `records.filter.RetentionFilter` of one pass."""
+
+    __slots__ = (
+        "_discards",
+        "_last_records",
+        "_now_ms",
+        "_offsets",
+        "_transactions",
+        "keeps_legacy_tombstones",
+        "next_horizon_ms",
+    )
+
+    def __init__(
+        self, offsets: OffsetMap, transactions: CleanedTransactions, producers: Mapping[int, LastRecord], now_ms: int
+    ) -> None:
+        self.keeps_legacy_tombstones = True
+        """Whether tombstones of magic 0 and 1, which have no horizon, stay in the segment that is being read."""
+        self.next_horizon_ms = _NEVER_MS
+        """The earliest horizon, not passed yet, among the batches that stay."""
+        self._offsets = offsets
+        self._transactions = transactions
+        self._last_records = producers
+        self._now_ms = now_ms
+        self._discards = False
+
+    def check_batch(self, batch: RecordBatch | LegacyBatch) -> tuple[BatchRetention, bool]:
+        if isinstance(batch, LegacyBatch):
+            self._discards = False
+            return BatchRetention.DELETE_EMPTY, False
+        horizon_ms = batch.delete_horizon_ms
+        if batch.is_control:
+            is_empty = self._transactions.meet_control_batch(batch)
+            self._discards = is_empty and horizon_ms is not None and horizon_ms <= self._now_ms
+        else:
+            is_empty = False
+            self._discards = self._transactions.meet_batch(batch)
+        if batch.has_producer_id and self._is_producers_last(batch):
+            return BatchRetention.RETAIN_EMPTY, is_empty
+        return BatchRetention.DELETE if self._discards else BatchRetention.DELETE_EMPTY, is_empty
+
+    def note_kept(self, batch: RecordBatch) -> None:
+        """Take note of a batch as it stays, with the horizon that it may have got."""
+        horizon_ms = batch.delete_horizon_ms
+        if horizon_ms is not None and self._now_ms <= horizon_ms < self.next_horizon_ms:
+            self.next_horizon_ms = horizon_ms
+
+    def should_retain(self, batch: RecordBatch | LegacyBatch, record: Record) -> bool:
+        if self._discards:
+            return False
+        if isinstance(batch, RecordBatch) and batch.is_control:
+            return True
+        if record.offset > self._offsets.latest_offset:
+            return True
+        if record.key is None or record.offset < self._offsets.get(record.key):
+            return False
+        return record.value is not None or self._keeps_tombstones_of(batch)
+
+    def _keeps_tombstones_of(self, batch: RecordBatch | LegacyBatch) -> bool:
+        if isinstance(batch, LegacyBatch):
+            return self.keeps_legacy_tombstones
+        horizon_ms = batch.delete_horizon_ms
+        return horizon_ms is None or self._now_ms < horizon_ms
+
+    def _is_producers_last(self, batch: RecordBatch) -> bool:
+        last = self._last_records.get(batch.producer_id)
+        if last is None:
+            return False
+        if last.last_data_offset is not None:
+            return batch.last_offset == last.last_data_offset
+        return batch.is_control and batch.producer_epoch == last.producer_epoch
+
+
+class Source(NamedTuple):
+    """A segment that is read; its file is leased until `Compaction.release`."""
+
+    base_offset: int
+    next_offset: int
+    size_bytes: int
+    path: str
+    segment_file: SegmentFile
+    file: File
+
+
+class CleanedGroup(NamedTuple):
+    """A new segment, in `.cleaned` files that are synced, and the base offsets of those that it replaces."""
+
+    segment: Segment
+    replaced: list[int]
+
+
+class CompactionPlan(NamedTuple):
+    """What a pass is about: records in [first_dirty_offset, end_offset) are new since the last one."""
+
+    first_dirty_offset: int
+    end_offset: int
+
+
+class Compaction:
+    """One pass. `steps` runs on a thread; everything else on the loop."""
+
+    __slots__ = (
+        "_aborted",
+        "_config",
+        "_directory",
+        "_filesystem",
+        "_now_ms",
+        "_plan",
+        "_producers",
+        "_sources",
+        "bytes_read",
+        "bytes_written",
+        "cleaned_up_to",
+        "next_horizon_ms",
+        "offsets",
+    )
+
+    def __init__(
+        self, log: PartitionLog, filesystem: FileSystem, plan: CompactionPlan, memory_bytes: int, now_ms: int
+    ) -> None:
+        """Lease what will be read. Raises `OSError`."""
+        self._directory = log.directory
+        self._config = log.config
+        self._filesystem = filesystem
+        self._plan = plan
+        self._now_ms = now_ms
+        self._producers = last_records(log.producers)
+        self._aborted = [txn for segment in log.segments for txn in segment.txn_index]
+        self._sources = [
+            Source(
+                segment.base_offset,
+                segment.next_offset,
+                segment.size_bytes,
+                segment.path,
+                segment.file,
+                segment.file.lease(),
+            )
+            for segment in log.segments
+            if segment.next_offset <= plan.end_offset and segment is not log.active
+        ]
+        self.offsets = OffsetMap(memory_bytes)
+        self.offsets.latest_offset = plan.first_dirty_offset - 1  # what lies before has met all newer keys
+        self.cleaned_up_to = plan.first_dirty_offset
+        self.next_horizon_ms = 2**63 - 1
+        self.bytes_read = 0
+        self.bytes_written = 0
+
+    def release(self) -> None:
+        for source in self._sources:
+            source.segment_file.release()
+
+    def steps(self) -> Iterator[CleanedGroup | None]:
+        """Do the work, yielding after each piece, with a group when it is ready to be swapped in.
+
+        Raises `OSError`, `KafkaStorageError` for a damaged batch.
+        """
+        yield from self._read_keys()
+        self.cleaned_up_to = max(int(self.offsets.latest_offset) + 1, self._plan.first_dirty_offset)
+        aborted = (txn for txn in self._aborted if txn.first_offset < self.cleaned_up_to)
+        transactions = CleanedTransactions(aborted)
+        retention = CompactionFilter(self.offsets, transactions, self._producers, self._now_ms)
+        sources = [source for source in self._sources if source.base_offset < self.cleaned_up_to]
+        for group in self._groups(sources):
+            yield from self._rewrite(group, retention, transactions)
+        self.next_horizon_ms = retention.next_horizon_ms
+
+    # ---- reading keys
+
+    def _read_keys(self) -> Iterator[None]:
+        """Fill the map from the dirty part, as far as it has room; at least one key goes in."""
+        start = self._plan.first_dirty_offset
+        aborted = [txn for txn in self._aborted if txn.last_offset >= start]
+        transactions = CleanedTransactions(aborted)
+        for source in self._sources:
+            if source.next_offset <= start:
+                continue
+            for data in self._chunks(source):
+                position = 0
+                for batch in split_any(data):
+                    if batch.last_offset >= start and not self._put_keys(batch, data, position, start, transactions):
+                        return
+                    position += int(batch.size_in_bytes)
+                yield None
+            self.offsets.reach(source.next_offset - 1)
+
+    def _put_keys(
+        self,
+        batch: RecordBatch | LegacyBatch,
+        data: bytes,
+        position: int,
+        start: int,
+        transactions: CleanedTransactions,
+    ) -> bool:
+        """Put the keys of one batch into the map; False when it has no room for all of them."""
+        is_data = True
+        if isinstance(batch, RecordBatch):
+            if batch.is_control:
+                transactions.meet_control_batch(batch)
+                is_data = False
+            else:
+                is_data = not transactions.meet_batch(batch)
+        offsets = self.offsets
+        if is_data:
+            for record in outlines(batch, data, position):
+                if record.key is not None and record.offset >= start:
+                    if offsets.is_full:
+                        return False
+                    offsets.put(record.key, record.offset)
+                    offsets.reach(record.offset)
+        offsets.reach(batch.last_offset)
+        return True
+
+    # ---- rewriting
+
+    def _groups(self, sources: Sequence[Source]) -> Iterator[list[Source]]:
+        """Put neighbours together that fit one segment, in bytes, index entries and offsets."""
+        group: list[Source] = []
+        size_bytes = index_bytes = 0
+        limit_bytes = self._config.internal_segment_bytes or self._config.segment_bytes
+        for source in sources:
+            source_index_bytes = self._index_bytes(source)
+            if group and (
+                size_bytes + source.size_bytes > limit_bytes
+                or index_bytes + source_index_bytes > self._config.segment_index_bytes
+                or source.next_offset - 1 - group[0].base_offset > MAX_RELATIVE_OFFSET
+            ):
+                yield group
+                group, size_bytes, index_bytes = [], 0, 0
+            group.append(source)
+            size_bytes += source.size_bytes
+            index_bytes += source_index_bytes
+        if group:
+            yield group
+
+    def _index_bytes(self, source: Source) -> int:
+        path = source.path + OFFSET_INDEX_SUFFIX
+        return self._filesystem.size(path) * 2 if self._filesystem.exists(path) else 0
+
+    def _rewrite(
+        self, group: list[Source], retention: CompactionFilter, transactions: CleanedTransactions
+    ) -> Iterator[CleanedGroup | None]:
+        new = self._new_segment(group[0].base_offset)
+        transactions.index = new.txn_index
+        for source in group:
+            modified_ms = self._filesystem.modified_ms(source.segment_file.path)
+            retention.keeps_legacy_tombstones = modified_ms > self._now_ms - self._config.delete_retention_ms
+            for data in self._chunks(source):
+                self._filter(data, new, retention)
+                yield None
+        self._finish(new, group[-1].next_offset)
+        yield CleanedGroup(new, [source.base_offset for source in group])
+
+    def _new_segment(self, base_offset: int) -> Segment:
+        """Make an empty segment in `.cleaned` files, in place of those that an earlier attempt left."""
+        open_files = OpenFiles(self._filesystem, limit=2)
+        config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # which says when to roll, and nobody rolls here
+        new = Segment(self._filesystem, open_files, self._directory, base_offset, config, CLEANED_SUFFIX)
+        for path in new.paths():
+            self._filesystem.remove(path + CLEANED_SUFFIX)
+        new.start_over()
+        return new
+
+    def _filter(self, data: bytes, new: Segment, retention: CompactionFilter) -> None:
+        config = self._config
+        result = filter_batches(data, retention, now_ms=self._now_ms, delete_retention_ms=config.delete_retention_ms)
+        for kept in result.output:
+            batch = RecordBatch(kept) if kept[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(kept)
+            new.append(kept, batch.last_offset, batch.max_timestamp)
+            self.bytes_written += len(kept)
+            if isinstance(batch, RecordBatch):
+                retention.note_kept(batch)
+
+    def _finish(self, new: Segment, next_offset: int) -> None:
+        """Bring a new segment to disk."""
+        file = new.file.get()
+        new.become_inactive()
+        file.sync()
+        for path in new.paths()[1:]:
+            if self._filesystem.exists(path + CLEANED_SUFFIX):
+                self._filesystem.sync_file(path + CLEANED_SUFFIX)
+        new.next_offset = next_offset
+
+    def _chunks(self, source: Source) -> Iterator[bytes]:
+        """Yield the batches of a segment, each checked, in pieces that may end with the beginning of another one.
+
+        Raises `KafkaStorageError`.
+        """
+        position = 0
+        while position < source.size_bytes:
+            data = source.file.pread(min(READ_BYTES, source.size_bytes - position), position)
+            end = valid_bytes(data)
+            if not end:
+                size_bytes = int.from_bytes(data[_LENGTH_AT:LOG_OVERHEAD_BYTES], "big") + LOG_OVERHEAD_BYTES
+                data = source.file.pread(size_bytes, position)
+                end = valid_bytes(data)
+            if not end:
+                raise KafkaStorageError(f"{source.segment_file.path} is damaged at position {position}")
+            self._check(data, source, position)
+            position += end
+            self.bytes_read += end
+            yield data
+
+    def _check(self, data: bytes, source: Source, position: int) -> None:
+        for batch in split_any(data):
+            is_in_place = source.base_offset <= batch.last_offset < source.next_offset
+            if not is_in_place or not batch.is_crc_valid():
+                raise KafkaStorageError(
+                    f"{source.segment_file.path}: the batch of offset {batch.base_offset}, behind position {position}, "
+                    "is damaged"
+                )

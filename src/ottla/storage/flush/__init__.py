@@ -1,0 +1,1 @@
+"""Group commit: one fsync makes all earlier appends to a log durable."""

@@ -1,0 +1,1 @@
+"""File system access: system calls, the descriptor cache, the read-only overlay and delayed deletion."""

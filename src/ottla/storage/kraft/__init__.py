@@ -1,0 +1,1 @@
+"""The KRaft metadata log, its snapshots and its quorum state."""

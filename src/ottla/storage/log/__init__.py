@@ -1,0 +1,1 @@
+"""One partition's log: segments, indexes, producer state (idempotence) and recovery."""

@@ -1,0 +1,1 @@
+"""Which log directory stores each partition, and moves between log directories."""

@@ -1,0 +1,178 @@
+"""`Place`: where a partition lies, and what is known of it before its log is opened.
+
+`PlaceFinder`: from the directories of partitions, and the checkpoints beside them, to a `Place` for each.
+
+Reads names and small files only; no log is opened.
+
+What the name of a deleted partition's directory tells, and what stands in it.
+
+A deletion renames directories at once, so that a new topic may take the name, and its record reaches the disk a little
+later. After a crash in between the topic is there, and `LogManager.settle_deleted` gives it its directories back.
+
+We put the topic's id into the name; Kafka puts a random number there, but its `partition.metadata` has the id, too.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from ottla.config.log_config import LogConfig
+from ottla.config.topic_settings import JAFKA_FORMAT
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.logdir.checkpoint_files import (
+    HIGH_WATERMARKS,
+    LOG_START_OFFSETS,
+    PARTITION_METADATA,
+    RECOVERY_POINTS,
+    CorruptCheckpoint,
+    parse_partition_metadata,
+)
+from ottla.storage.logdir.checkpointer import Checkpoint
+from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
+
+_NAME: Final = rf".*-(?P<partition>[0-9]+)\.(?P<id>[0-9a-f]{{32}}){DELETE_SUFFIX}"
+
+_log = logging.getLogger(__name__)
+
+
+class Place:
+    """One partition's entry. Its numbers are those of the checkpoints until the log is open."""
+
+    __slots__ = (
+        "config",
+        "directory",
+        "has_old_segments",
+        "is_clean",
+        "is_from_jafka",
+        "is_looked_at",
+        "is_made",
+        "is_new",
+        "is_told_of",
+        "log_start_offset",
+        "recovery_point",
+        "topic_id",
+    )
+
+    def __init__(self, directory: LogDirectory, topic_id: TopicId, config: LogConfig) -> None:
+        self.directory = directory
+        self.topic_id = topic_id
+        self.config = config
+        self.is_clean = True
+        self.is_new = False
+        self.is_made = True
+        """False as long as there is no directory yet, see `making`."""
+        self.is_from_jafka = False
+        """True where Jafka's own server left the log, and no topic was made of it yet."""
+        self.is_told_of = False
+        """True once the log could not be opened, and that was said."""
+        self.is_looked_at = False
+        self.has_old_segments = False
+        """True when there was more than one segment at the start. Known once `is_looked_at`."""
+        self.recovery_point = 0
+        self.log_start_offset = 0
+
+
+def collect_checkpoints(
+    directories: Sequence[LogDirectory],
+    places: Mapping[TopicPartition, Place],
+    logs: Mapping[TopicPartition, PartitionLog],
+    destination_of: Callable[[TopicPartition], LogDirectory | None],
+) -> list[Checkpoint]:
+    """Return the checkpoints as they should be; where a log is moving to, too, its start must be known."""
+    checkpoints: list[Checkpoint] = []
+    for directory in directories:
+        recovery_points: dict[TopicPartition, int] = {}
+        log_start_offsets: dict[TopicPartition, int] = {}
+        high_watermarks: dict[TopicPartition, int] = {}
+        for partition, place in places.items():
+            is_here = place.directory is directory
+            if not is_here and destination_of(partition) is not directory:
+                continue
+            log = logs.get(partition)
+            if log is not None:
+                place.recovery_point = log.flushed_offset
+                place.log_start_offset = log.log_start_offset if log.is_start_within_segment else 0
+            if place.log_start_offset:
+                log_start_offsets[partition] = place.log_start_offset
+            if is_here:
+                recovery_points[partition] = place.recovery_point
+                high_watermarks[partition] = place.recovery_point if log is None else log.high_watermark
+        checkpoints += [
+            Checkpoint(directory, RECOVERY_POINTS, recovery_points),
+            Checkpoint(directory, LOG_START_OFFSETS, log_start_offsets),
+            Checkpoint(directory, HIGH_WATERMARKS, high_watermarks),
+        ]
+    return checkpoints
+
+
+class DiscardedPartition(NamedTuple):
+    """Whose directory waits for removal."""
+
+    topic_id: TopicId
+    partition: int
+
+
+def read_discarded(filesystem: FileSystem, path: str) -> DiscardedPartition | None:
+    """Return whose directory this was; None for a name that says nothing. Raises `OSError`."""
+    match = re.fullmatch(_NAME, path.rpartition("/")[2])
+    if match is None:
+        return None
+    metadata = f"{path}/{PARTITION_METADATA}"
+    try:
+        topic_id = parse_partition_metadata(filesystem.read(metadata).decode("utf-8", "replace"), metadata)
+    except (FileNotFoundError, CorruptCheckpoint):
+        topic_id = TopicId(bytes.fromhex(match["id"]))
+    return DiscardedPartition(topic_id, int(match["partition"]))
+
+
+class PlaceFinder:
+    """Finds what lies in one log directory. Topics' settings are not known yet: the broker's defaults hold."""
+
+    __slots__ = ("_config", "_directory", "_filesystem", "_log_start_offsets", "_recovery_points")
+
+    def __init__(self, filesystem: FileSystem, directory: LogDirectory, config: LogConfig) -> None:
+        """Read the checkpoints. Raises `CorruptCheckpoint`."""
+        self._filesystem = filesystem
+        self._directory = directory
+        self._config = config
+        self._recovery_points = _read_recovery_points(directory)
+        self._log_start_offsets = directory.read_log_start_offsets()
+
+    def find_all(self) -> Iterator[tuple[TopicPartition, Place]]:
+        """Yield every partition that has a directory here. Raises `DirectoryError`."""
+        for partition in self._directory.partitions():
+            yield partition, self.find(partition)
+
+    def find(self, partition: TopicPartition) -> Place:
+        """Return what is known of a partition that has a directory here."""
+        directory = self._directory
+        place = Place(directory, self._read_topic_id(partition), self._config)
+        place.is_clean = directory.was_clean
+        place.recovery_point = self._recovery_points.get(partition, 0)
+        place.log_start_offset = self._log_start_offsets.get(partition, 0)
+        if place.topic_id == ZERO_TOPIC_ID and directory.is_from_jafka(str(partition)):
+            place.config = self._config._replace(ottla_format=JAFKA_FORMAT)
+            place.is_clean, place.is_from_jafka = False, True
+        return place
+
+    def _read_topic_id(self, partition: TopicPartition) -> TopicId:
+        """Read `partition.metadata`; a missing or damaged one is the zero id, which `LogManager.create` replaces."""
+        path = f"{self._directory.partition_path(partition)}/{PARTITION_METADATA}"
+        try:
+            text = self._filesystem.read(path).decode("utf-8", "replace")
+            return parse_partition_metadata(text, path)
+        except (FileNotFoundError, CorruptCheckpoint):
+            return ZERO_TOPIC_ID
+
+
+def _read_recovery_points(directory: LogDirectory) -> Mapping[TopicPartition, int]:
+    try:
+        return directory.read_recovery_points()
+    except CorruptCheckpoint as error:  # checking more than needed is never wrong
+        _log.warning("%s; every log is checked from its start where one is", error)
+        return {}

@@ -1,0 +1,1 @@
+"""Offline tools that dump, inspect and verify a log directory."""
