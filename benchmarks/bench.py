@@ -74,7 +74,7 @@ class Bench:
     def __init__(self, systems: Sequence[System], loadgen: Path, turns: int, megabytes: int, sheet: Sheet) -> None:
         self._systems = systems
         self._loadgen = loadgen
-        self._turns = turns
+        self._time_slices = turns
         self._megabytes = megabytes
         self._sheet = sheet
         self._targets: dict[str, Target] = {}
@@ -83,7 +83,7 @@ class Bench:
     def run(self) -> None:
         """Measure everything."""
         _say("starts")
-        for _ in range(self._turns):
+        for _ in range(self._time_slices):
             for system in self._systems:
                 with ExitStack() as stack:
                     self._start(stack, system, is_measured=True)
@@ -125,7 +125,7 @@ class Bench:
         _say(name)
         for system, target in self._targets.items():
             self._try(system, name, partial(warm_up, target))
-        for _ in range(self._turns):
+        for _ in range(self._time_slices):
             for system, target in self._targets.items():
                 os.sync()  # what others have left to write would slow this one down
                 self._wait_until_idle()

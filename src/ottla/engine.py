@@ -210,7 +210,7 @@ class ActiveProducer(NamedTuple):
     txn_first_offset: int
 
 
-class FutureLogFacts(NamedTuple):
+class FutureLogInfo(NamedTuple):
     """A copy that is to become a partition's log, and by how many offsets it is behind."""
 
     partition: TopicPartition
@@ -218,14 +218,14 @@ class FutureLogFacts(NamedTuple):
     offset_lag: int
 
 
-class LogDirectoryFacts(NamedTuple):
+class LogDirectoryInfo(NamedTuple):
     """A place where logs are kept: how large it is, how much of that is free (-1: unknown), and whose logs it has."""
 
     path: str
     total_bytes: int
     usable_bytes: int
     partitions: Sequence[TopicPartition]
-    futures: Sequence[FutureLogFacts] = ()
+    futures: Sequence[FutureLogInfo] = ()
     """What is moving to here."""
     is_cordoned: bool = False
     """True when no new logs are made here."""
@@ -316,7 +316,7 @@ class RecordLog(Protocol):
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         """The producers that the log remembers."""
 
-    def describe_directories(self) -> Sequence[LogDirectoryFacts]:
+    def describe_directories(self) -> Sequence[LogDirectoryInfo]:
         """Where logs are kept. Raises nothing: what cannot be found out is -1."""
 
     def keep_in(self, partition: TopicPartition, path: str) -> None:

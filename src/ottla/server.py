@@ -352,7 +352,7 @@ class Server:
         else:
             self._log.close(self._metadata.broker_epoch if self._metadata is not None else -1)
         if self._broker is not None:
-            self._broker.turns.close()
+            self._broker.time_slices.close()
         self.timers.close()
         self._offload.close()
 

@@ -108,7 +108,7 @@ def test_the_answer_is_the_codecs_byte_for_byte(version: int) -> None:
 
     assert asked is not None
     out = BytesWriter()
-    asked.write_answer(out, 1 << 40, 1_750_000_000_000, 9)
+    asked.write_response(out, 1 << 40, 1_750_000_000_000, 9)
     assert out.getvalue() == b"".join(bytes(part) for part in parts if isinstance(part, bytes))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TypeVar
 
-from ottla.broker.runtime.time_slices import TURN_SECONDS
+from ottla.broker.runtime.time_slices import SLICE_SECONDS
 from ottla.testing.clock import ManualClock
 
 T = TypeVar("T")
@@ -16,7 +16,7 @@ class BusyClock(ManualClock):
 
     def __init__(self, looks_a_turn: int = 4) -> None:
         super().__init__()
-        self._look_seconds = TURN_SECONDS / looks_a_turn
+        self._look_seconds = SLICE_SECONDS / looks_a_turn
 
     def monotonic(self) -> float:
         self.advance(self._look_seconds)

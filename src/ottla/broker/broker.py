@@ -1,7 +1,7 @@
 """`Broker`: the only door that dialects use, in the domain's words. No versions, no wire codes.
 
 Owns what a broker knows at run time: which topics there are and their partitions, who waits for what, fetch sessions.
-It decides little itself: metadata decides about topics, `Partition` about appends and reads, `Fetching` about
+It decides little itself: metadata decides about topics, `Partition` about appends and reads, `FetchReader` about
 waiting. All of it runs on one event loop and nothing here blocks or awaits.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchEntry, FetchSessions
-from ottla.broker.fetch.reader import Fetching, FetchPlan, Reply
+from ottla.broker.fetch.reader import FetchPlan, FetchReader, Reply
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.features import SUPPORTED_FEATURES, FeatureRange
@@ -21,7 +21,7 @@ from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, check_not_interna
 from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
-from ottla.broker.runtime.time_slices import Steps, Turns
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from ottla.broker.admin.administration import Administration
     from ottla.broker.admin.telemetry import Telemetry
     from ottla.broker.groups.coordinator import GroupCoordinator
-    from ottla.broker.metadata.alter_configs import AlterConfigsAnswer, ConfigAlteration
+    from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 
 _log = logging.getLogger(__name__)
 
@@ -83,7 +83,7 @@ class Broker:
         self.membership = membership
         self.clock = clock
         self.timers = timers
-        self.turns = Turns(timers, clock)
+        self.time_slices = TimeSlices(timers, clock)
         self.fetch_sessions = FetchSessions(
             clock,
             lambda: 1 + random_below(MAX_SESSION_ID),
@@ -100,7 +100,7 @@ class Broker:
         self._topics: dict[str, Topic] = {}
         self._topics_by_id: dict[TopicId, Topic] = {}
         self._purgatory: Purgatory[TopicPartition] = Purgatory(timers)
-        self._fetching = Fetching(membership.node_id, self._partition_of, self._purgatory, clock)
+        self._fetching = FetchReader(membership.node_id, self._partition_of, self._purgatory, clock)
         log.on_advance(self._purgatory.wake)
         log.on_moved(self._note_moved)
         metadata.listen(self)
@@ -181,7 +181,7 @@ class Broker:
 
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
-    ) -> Committed[AlterConfigsAnswer]:
+    ) -> Committed[AlterConfigsResults]:
         """Change levels of loggers, here and now, and all other settings, in the metadata.
 
         The answer has one entry per alteration, in their order: None where it was done. Raises `KafkaStorageError`.

@@ -32,20 +32,20 @@ class OffsetAndTimestamp(NamedTuple):
     leader_epoch: int
 
 
-OffsetAnswers = dict[TopicPartition, "OffsetAndTimestamp | KafkaError"]
+OffsetResults = dict[TopicPartition, "OffsetAndTimestamp | KafkaError"]
 
 
 async def list_offsets(
     cluster: Cluster,
     timestamps_ms: Mapping[TopicPartition, int],
     isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
-) -> OffsetAnswers:
+) -> OffsetResults:
     """Return for each partition the offset for its timestamp, or why there is none.
 
     A timestamp may be one of `model`'s special ones (`LATEST_TIMESTAMP`, `EARLIEST_TIMESTAMP`, ...). Under
     READ_COMMITTED the end is the last stable offset. Raises `ClusterUnreachable`.
     """
-    answers: OffsetAnswers = {}
+    answers: OffsetResults = {}
     left = dict(timestamps_ms)
     deadline = cluster.deadline()
     attempt = 0
@@ -75,7 +75,7 @@ async def list_offsets(
 
 async def _ask(
     cluster: Cluster, node_id: int, timestamps_ms: Mapping[TopicPartition, int], isolation_level: IsolationLevel
-) -> OffsetAnswers:
+) -> OffsetResults:
     topics: defaultdict[str, list[ListOffsetsPartition]] = defaultdict(list)
     for partition, timestamp_ms in timestamps_ms.items():
         topics[partition.topic].append(

@@ -1,7 +1,7 @@
 """What a dialect gives the listener, and what it gets.
 
 A `Dialect` makes a `Session` for each connection. The session says where received bytes go, and is told when they came;
-what it wants to say it writes to its `Carrier`. Neither knows sockets: that is the stream's alone.
+what it wants to say it writes to its `Channel`. Neither knows sockets: that is the stream's alone.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 from ottla.engine import FileSpan
 
 Part = bytes | memoryview | FileSpan
-"""A piece of output. Spans are released by the carrier, sent or not; other memory must stay as it is once written."""
+"""A piece of output. Spans are released by the channel, sent or not; other memory must stay as it is once written."""
 
 
 class Peer(NamedTuple):
@@ -23,7 +23,7 @@ class Peer(NamedTuple):
     port: int
 
 
-class Carrier(Protocol):
+class Channel(Protocol):
     """What carries a session's bytes to its peer."""
 
     @property
@@ -61,7 +61,7 @@ class Session(Protocol):
         """The peer ended its sending. True to go on, until `close`, for an answer that is due; else all ends."""
 
     def resume(self) -> None:
-        """The carrier is not congested any more."""
+        """The channel is not congested any more."""
 
     def finish(self) -> None:
         """The server is about to stop: answer what was asked, take nothing new, then close."""
@@ -73,5 +73,5 @@ class Session(Protocol):
 class Dialect(Protocol):
     """A wire protocol that is served."""
 
-    def connect(self, carrier: Carrier, peer: Peer) -> Session:
+    def connect(self, channel: Channel, peer: Peer) -> Session:
         """A connection was accepted."""

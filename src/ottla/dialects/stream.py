@@ -32,7 +32,7 @@ EARLY_BYTES: Final = 4096
 
 
 class Stream(asyncio.BufferedProtocol):
-    """The carrier of one connection. `connect` is told that it stands, and calls `begin` or `abort`, now or later."""
+    """The channel of one connection. `connect` is told that it stands, and calls `begin` or `abort`, now or later."""
 
     __slots__ = (
         "_clock",

@@ -117,7 +117,9 @@ class OneBatch:
             and self._topic_field == other._topic_field
         )
 
-    def write_answer(self, out: BytesWriter, base_offset: i64, log_append_time_ms: i64, log_start_offset: i64) -> None:
+    def write_response(
+        self, out: BytesWriter, base_offset: i64, log_append_time_ms: i64, log_start_offset: i64
+    ) -> None:
         """Append the whole frame that says that the batch was appended."""
         version = self.api_version
         is_flexible = version >= FLEXIBLE_FROM

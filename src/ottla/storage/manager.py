@@ -22,7 +22,7 @@ from ottla.engine import (
     AbortedTransaction,
     ActiveProducer,
     EpochEndOffset,
-    LogDirectoryFacts,
+    LogDirectoryInfo,
     LogOffsets,
     Offload,
     ReadLimit,
@@ -610,12 +610,12 @@ class LogManager:
             for state in self.log(partition).producers
         ]
 
-    def describe_directories(self) -> Sequence[LogDirectoryFacts]:
+    def describe_directories(self) -> Sequence[LogDirectoryInfo]:
         found: dict[str, list[TopicPartition]] = {directory.path: [] for directory in self.directories}
         for partition, place in self.places.items():
             found[place.directory.path].append(partition)
         return [
-            LogDirectoryFacts(
+            LogDirectoryInfo(
                 directory.path,
                 *self._host.filesystem.volume_bytes(directory.path),
                 found[directory.path],

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from ottla.broker.fetch.fetch_sessions import FetchEntry
-from ottla.broker.fetch.reader import Fetching, FetchPlan
+from ottla.broker.fetch.reader import FetchPlan, FetchReader
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition, PartitionRead
@@ -195,7 +195,7 @@ def test_what_was_read_to_tell_that_a_wait_is_over_is_the_answer() -> None:
             return running.broker.partition(TOPIC, wanted.partition)
 
         purgatory: Purgatory[TopicPartition] = Purgatory(running.broker.timers)
-        fetching = Fetching(running.broker.node_id, find, purgatory, running.broker.clock)
+        fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock)
         answers: list[Reads] = []
         assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), answers.append), Waiting)
         for number in (1, 2):

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.runtime.async_fsync import ROOM, KernelSyncs
+from ottla.broker.runtime.async_fsync import ROOM, AsyncFsync
 from ottla.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
 from ottla.extensions import load_extension
 
@@ -96,7 +96,7 @@ def refuse(package: str, name: str) -> Any:
 
 def test_the_kernel_syncs_all_files_of_a_turn(files: list[Opened]) -> None:
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop())
+        syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
         assert syncs.open()
         assert syncs.begin([(file, ends.note(number)) for number, file in enumerate(files)]) == 3
@@ -146,7 +146,7 @@ def test_a_sync_that_fails_is_told_with_its_number(files: list[Opened]) -> None:
     Module.Operation = Operation  # type: ignore[attr-defined]
 
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop(), lambda package, name: Module)
+        syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
         ends = Ends()
         assert syncs.open()
         assert syncs.begin([(files[0], ends.note(0))]) == 1
@@ -191,7 +191,7 @@ def test_a_signal_does_not_end_the_wait_for_what_is_under_way(files: list[Opened
         Operation = load_extension("caio", "linux_aio").Operation
 
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop(), lambda package, name: Module)
+        syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
         ends = Ends()
         assert syncs.open()
         assert syncs.begin([(file, ends.note(number)) for number, file in enumerate(files)]) == 3
@@ -219,7 +219,7 @@ def test_files_that_the_kernel_refuses_are_synced_by_threads(files: list[Opened]
 
 def test_a_file_without_a_descriptor_for_it_is_left_to_others(files: list[Opened]) -> None:
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop())
+        syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
         own = files[1].sync_descriptor
         files[1].sync_descriptor = -1
@@ -234,7 +234,7 @@ def test_a_file_without_a_descriptor_for_it_is_left_to_others(files: list[Opened
 
 def test_more_than_there_is_room_for_are_left_to_others(files: list[Opened]) -> None:
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop())
+        syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
         assert syncs.open()
         assert syncs.begin([(files[0], ends.note(number)) for number in range(ROOM + 5)]) == ROOM
@@ -252,7 +252,7 @@ def test_a_kernel_without_it_is_asked_once(files: list[Opened]) -> None:
         return refuse(package, name)
 
     async def run() -> None:
-        syncs = KernelSyncs(asyncio.get_running_loop(), load)
+        syncs = AsyncFsync(asyncio.get_running_loop(), load)
         assert not syncs.open()
         assert not syncs.open()
         assert not syncs.is_open

@@ -9,7 +9,7 @@ from itertools import pairwise
 
 import pytest
 
-from ottla.broker.runtime.time_slices import PAUSE_SECONDS, TURN_SECONDS, Steps, Turns
+from ottla.broker.runtime.time_slices import PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
 from ottla.clock import Timers
 from ottla.testing.clock import ManualClock
 
@@ -20,7 +20,7 @@ class Loop:
     def __init__(self) -> None:
         self.clock = ManualClock()
         self.timers = Timers()
-        self.turns = Turns(self.timers, self.clock)
+        self.time_slices = TimeSlices(self.timers, self.clock)
         self.done: list[tuple[str, int]] = []
         self.failed: list[Exception] = []
         self.steps_done = 0
@@ -35,7 +35,9 @@ class Loop:
         return count
 
     def begin(self, name: str, count: int, seconds: float) -> None:
-        self.turns.run(self.steps(count, seconds), lambda result: self.done.append((name, result)), self.failed.append)
+        self.time_slices.run(
+            self.steps(count, seconds), lambda result: self.done.append((name, result)), self.failed.append
+        )
 
     def turn(self) -> int:
         """Come around once; returns how many steps were done."""
@@ -49,17 +51,17 @@ def loop() -> Iterator[Loop]:
     gc.enable()
     loop = Loop()
     yield loop
-    loop.turns.close()
+    loop.time_slices.close()
     gc.enable()
 
 
 def test_what_fits_into_a_turn_is_done_at_once(loop: Loop) -> None:
-    loop.begin("short", 5, TURN_SECONDS / 10)
+    loop.begin("short", 5, SLICE_SECONDS / 10)
     assert loop.done == [("short", 5)]
 
 
 def test_what_is_longer_is_done_in_as_many_turns_as_it_takes(loop: Loop) -> None:
-    loop.begin("long", 100, TURN_SECONDS / 10)
+    loop.begin("long", 100, SLICE_SECONDS / 10)
     turns = 0
     while not loop.done:
         assert loop.turn() <= 11
@@ -71,7 +73,7 @@ def test_what_is_longer_is_done_in_as_many_turns_as_it_takes(loop: Loop) -> None
 def test_all_share_the_time_of_one_turn_and_each_gets_on(loop: Loop) -> None:
     """However long the first one's steps are, the others are not behind it for ever."""
     for name in "abcde":
-        loop.begin(name, 10, TURN_SECONDS)
+        loop.begin(name, 10, SLICE_SECONDS)
     while not loop.done:
         assert loop.turn() <= 1
     assert loop.steps_done > 5 * 9, "nobody was ahead of the others"
@@ -83,8 +85,8 @@ def test_all_share_the_time_of_one_turn_and_each_gets_on(loop: Loop) -> None:
 def test_who_waits_twice_is_called_once(loop: Loop) -> None:
     called: list[int] = []
     resume: Callable[[], None] = partial(called.append, 1)
-    loop.turns.wait(resume)
-    loop.turns.wait(resume)
+    loop.time_slices.wait(resume)
+    loop.time_slices.wait(resume)
     loop.turn()
     loop.turn()
     assert called == [1]
@@ -95,9 +97,9 @@ def test_who_waits_again_waits_for_another_turn(loop: Loop) -> None:
 
     def resume() -> None:
         called.append(1)
-        loop.turns.wait(resume)
+        loop.time_slices.wait(resume)
 
-    loop.turns.wait(resume)
+    loop.time_slices.wait(resume)
     for turn in range(1, 4):
         loop.turn()
         assert len(called) == turn
@@ -105,8 +107,8 @@ def test_who_waits_again_waits_for_another_turn(loop: Loop) -> None:
 
 def test_a_fault_is_told_to_whoever_asked_and_nobody_else_notices(loop: Loop) -> None:
     error = ValueError("step")
-    loop.turns.run(loop.steps(3, TURN_SECONDS, error=error), lambda _: None, loop.failed.append)
-    loop.begin("other", 3, TURN_SECONDS)
+    loop.time_slices.run(loop.steps(3, SLICE_SECONDS, error=error), lambda _: None, loop.failed.append)
+    loop.begin("other", 3, SLICE_SECONDS)
     while not loop.done:
         loop.turn()
     assert loop.failed == [error]
@@ -118,8 +120,8 @@ def test_a_callback_that_fails_leaves_the_others_waiting_and_not_lost(loop: Loop
     def fail() -> None:
         raise ValueError("callback")
 
-    loop.turns.wait(fail)
-    loop.turns.wait(partial(called.append, 1))
+    loop.time_slices.wait(fail)
+    loop.time_slices.wait(partial(called.append, 1))
     with pytest.raises(ValueError, match="callback"):
         loop.turn()
     loop.turn()
@@ -128,10 +130,10 @@ def test_a_callback_that_fails_leaves_the_others_waiting_and_not_lost(loop: Loop
 
 def test_the_collector_pauses_while_something_takes_many_turns(loop: Loop) -> None:
     assert gc.isenabled()
-    loop.begin("short", 5, TURN_SECONDS / 10)
+    loop.begin("short", 5, SLICE_SECONDS / 10)
     assert gc.isenabled()
-    loop.begin("long", 5, TURN_SECONDS)
-    loop.turns.run(loop.steps(9, TURN_SECONDS, error=ValueError("step")), lambda _: None, loop.failed.append)
+    loop.begin("long", 5, SLICE_SECONDS)
+    loop.time_slices.run(loop.steps(9, SLICE_SECONDS, error=ValueError("step")), lambda _: None, loop.failed.append)
     while not loop.failed:
         assert not gc.isenabled()
         loop.turn()
@@ -143,7 +145,7 @@ def test_the_collector_pauses_while_something_takes_many_turns(loop: Loop) -> No
 def test_where_there_always_is_long_work_the_collector_does_not_pause_for_ever(loop: Loop) -> None:
     paused = []
     while loop.clock.monotonic() < 2 * PAUSE_SECONDS + 3:
-        loop.begin("next", 40, TURN_SECONDS)
+        loop.begin("next", 40, SLICE_SECONDS)
         for _ in range(20):
             loop.turn()
         paused.append(not gc.isenabled())
@@ -155,7 +157,7 @@ def test_where_there_always_is_long_work_the_collector_does_not_pause_for_ever(l
 def test_a_collector_that_was_not_at_work_stays_so(loop: Loop) -> None:
     gc.disable()
     try:
-        loop.begin("long", 5, TURN_SECONDS)
+        loop.begin("long", 5, SLICE_SECONDS)
         while not loop.done:
             loop.turn()
         loop.turn()
@@ -165,7 +167,7 @@ def test_a_collector_that_was_not_at_work_stays_so(loop: Loop) -> None:
 
 
 def test_a_loop_that_ends_leaves_the_collector_as_it_was(loop: Loop) -> None:
-    loop.begin("long", 5, TURN_SECONDS)
+    loop.begin("long", 5, SLICE_SECONDS)
     assert not gc.isenabled()
-    loop.turns.close()
+    loop.time_slices.close()
     assert gc.isenabled()

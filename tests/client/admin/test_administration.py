@@ -190,6 +190,6 @@ OTHERS = {
 
 
 def test_no_administrative_call_is_missing() -> None:
-    source = "".join(path.read_text(encoding="utf-8") for path in Path(admin.__file__).parent.glob("*.py"))
+    source = "".join(path.read_text(encoding="utf-8") for path in Path(admin.__file__).parents[1].rglob("*.py"))
     missing = [ApiKey(key).name for key in Router().served() if f"ApiKey.{ApiKey(key).name}" not in source]
     assert sorted(missing) == sorted(key.name for key in REFUSED | OTHERS)

@@ -15,7 +15,7 @@ import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
-from ottla.broker.runtime.time_slices import Turns
+from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
@@ -82,9 +82,9 @@ class Conversation:
 
     def __init__(self, bench: Bench) -> None:
         self.bench = bench
-        self.carrier = RecordingCarrier()
+        self.channel = RecordingCarrier()
         context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))
-        self.session = KafkaSession(Router(), context, self.carrier, FrameReader(ReceiveBuffers()))
+        self.session = KafkaSession(Router(), context, self.channel, FrameReader(ReceiveBuffers()))
         self.client = ClientConnection("test")
 
     def frame(self, key: ApiKey, version: int, request: Message, *, has_answer: bool = True) -> bytes:
@@ -99,7 +99,7 @@ class Conversation:
             self.session.received(size_bytes)
 
     def answers(self) -> list[Answer]:
-        said, self.carrier.said = bytes(self.carrier.said), bytearray()
+        said, self.channel.said = bytes(self.channel.said), bytearray()
         return self.client.receive(said)
 
 
@@ -201,19 +201,19 @@ def open_files() -> Iterator[str]:
 def test_no_more_than_a_little_is_received_while_a_request_waits(talk: Conversation) -> None:
     talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
     talk.send(bytes(HELD_BYTES))
-    assert talk.carrier.is_reading
+    assert talk.channel.is_reading
 
     talk.send(bytes(1))
 
-    assert not talk.carrier.is_reading
+    assert not talk.channel.is_reading
 
 
 def test_nothing_is_begun_while_the_peer_does_not_read_its_answers(talk: Conversation) -> None:
-    talk.carrier.is_congested = True
+    talk.channel.is_congested = True
     talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
     assert talk.bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 0
 
-    talk.carrier.is_congested = False
+    talk.channel.is_congested = False
     talk.session.resume()
 
     assert base_offsets(talk.answers()) == [0]
@@ -229,14 +229,14 @@ def test_acks_0_is_not_answered(talk: Conversation) -> None:
 def test_an_error_with_acks_0_ends_the_connection(talk: Conversation) -> None:
     talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0, topic="nowhere"), has_answer=False))
 
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
     assert talk.answers() == []
 
 
 def test_what_was_answered_before_the_end_is_still_said(talk: Conversation) -> None:
     talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)) + b"\xff\xff\xff\xff")
 
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
     assert base_offsets(talk.answers()) == [0]
 
 
@@ -254,7 +254,7 @@ def test_what_was_answered_before_the_end_is_still_said(talk: Conversation) -> N
 def test_what_is_no_request_ends_the_connection(talk: Conversation, frame: str) -> None:
     talk.send(bytes.fromhex(frame))
 
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
     assert talk.answers() == []
 
 
@@ -264,8 +264,8 @@ def test_api_versions_is_answered_in_every_version(talk: Conversation, version: 
     body = struct.pack(">hhih", 18, version, 0, -1) + tags
     talk.send(struct.pack(">i", len(body)) + body)
 
-    assert talk.carrier.said[8:] == bytes.fromhex("002300000001001200000005")
-    assert not talk.carrier.is_closed
+    assert talk.channel.said[8:] == bytes.fromhex("002300000001001200000005")
+    assert not talk.channel.is_closed
 
 
 def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(talk: Conversation) -> None:
@@ -275,7 +275,7 @@ def test_a_waiting_fetch_is_answered_at_once_when_the_server_stops(talk: Convers
 
     (answer,) = talk.answers()
     assert isinstance(answer.message, FetchResponse)
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
 
 
 def test_a_lost_connection_leaves_nobody_waiting(talk: Conversation) -> None:
@@ -285,14 +285,14 @@ def test_a_lost_connection_leaves_nobody_waiting(talk: Conversation) -> None:
     other = Conversation(talk.bench)
     other.send(other.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
-    assert talk.carrier.said == b""
+    assert talk.channel.said == b""
     assert base_offsets(other.answers()) == [0]
 
 
 def test_an_idle_session_is_closed_at_once_when_the_server_stops(talk: Conversation) -> None:
     talk.session.finish()
 
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
 
 
 def test_a_request_for_an_unserved_version_gets_no_answer(talk: Conversation) -> None:
@@ -300,7 +300,7 @@ def test_a_request_for_an_unserved_version_gets_no_answer(talk: Conversation) ->
     frame[6:8] = struct.pack(">h", 12)
     talk.send(bytes(frame))
 
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
 
 
 def random_frames(talk: Conversation, dice: Random, count: int) -> list[bytes]:
@@ -362,10 +362,10 @@ def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
         talk = Conversation(bench)
         for piece in pieces:
             talk.send(piece)
-        said.append(bytes(talk.carrier.said))
+        said.append(bytes(talk.channel.said))
         logs = sorted((tmp_path / name).glob(f"{TOPIC}-*/*.log"))
         kept.append([log.read_bytes() for log in logs])
-        assert not talk.carrier.is_closed
+        assert not talk.channel.is_closed
     assert said[0] == said[1]
     assert kept[0] == kept[1]
     assert len(kept[0]) >= 2
@@ -414,7 +414,7 @@ def test_a_batch_that_is_refused_among_others_costs_nobody_else(talk: Conversati
 
 
 class Acting(RecordingCarrier):
-    """A carrier that does something as soon as the session says anything."""
+    """A channel that does something as soon as the session says anything."""
 
     def __init__(self, act: Callable[[], object]) -> None:
         super().__init__()
@@ -441,9 +441,9 @@ def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(talk: Con
         bench.controller.create_topics([NewTopic(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
 
     other = Conversation(bench)
-    carrier = Acting(act)
+    channel = Acting(act)
     context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))
-    other.session = KafkaSession(Router(), context, carrier, FrameReader(ReceiveBuffers()))
+    other.session = KafkaSession(Router(), context, channel, FrameReader(ReceiveBuffers()))
     other.send(other.frame(ApiKey.FETCH, 12, fetch()))
     known: dict[str, Any] = {"topic_id": topic.topic_id} if version == 13 else {"name": TOPIC}
     frames = []
@@ -453,7 +453,7 @@ def test_a_topic_that_goes_while_a_run_is_appended_takes_no_more_of_it(talk: Con
         frames.append(talk.frame(ApiKey.PRODUCE, version, request))
     talk.send(b"".join(frames))
 
-    assert carrier.said, "the fetch was woken"
+    assert channel.said, "the fetch was woken"
     rows = [answer.message.responses[0].partition_responses[0] for answer in talk.answers()]  # type: ignore[attr-defined]
     if version == 13:
         assert [row.error_code for row in rows] == [0, UnknownTopicId.code, UnknownTopicId.code]
@@ -468,7 +468,7 @@ def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(
     talk.send(b"".join(frames) + struct.pack(">i", -5) + b"what follows")
 
     assert base_offsets(talk.answers()) == [0, 1, 2]
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
 
 
 def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_path: Path) -> None:
@@ -483,13 +483,13 @@ def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_pat
         + talk.frame(ApiKey.PRODUCE, 9, refused, has_answer=False)
         + talk.frame(ApiKey.PRODUCE, 9, produce())
     )
-    was_closed = [talk.carrier.is_closed]
+    was_closed = [talk.channel.is_closed]
     talk.send(b"\0\0")
 
     disk.run_all()
 
     assert base_offsets(talk.answers()) == [0]
-    assert [*was_closed, talk.carrier.is_closed] == [False, True]
+    assert [*was_closed, talk.channel.is_closed] == [False, True]
     assert bench.broker.partition(TOPIC, 0).offsets().log_end_offset == 1
 
 
@@ -506,10 +506,10 @@ def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp
 
     (answer,) = talk.answers()
     assert isinstance(answer.message, FetchResponse)
-    assert not talk.carrier.is_closed
+    assert not talk.channel.is_closed
     disk.run_all()
     assert base_offsets(talk.answers()) == [1]
-    assert talk.carrier.is_closed
+    assert talk.channel.is_closed
 
 
 def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path: Path) -> None:
@@ -540,7 +540,7 @@ class Busy:
         self.bench = Bench(directory, disk)
         self.bench.controller.create_topics([NewTopic(TOPIC, partitions, 1)])
         self.clock = BusyClock()
-        self.bench.broker.turns = Turns(self.bench.timers, self.clock)
+        self.bench.broker.time_slices = TimeSlices(self.bench.timers, self.clock)
         self.one = Conversation(self.bench)
         self.other = Conversation(self.bench)
 
@@ -575,7 +575,7 @@ def begin(tmp_path: Path) -> Iterator[Begin]:
 
     yield make
     for busy in made:
-        busy.bench.broker.turns.close()
+        busy.bench.broker.time_slices.close()
         busy.bench.controller.delete_topics([TopicReference(TOPIC)])
 
 
@@ -608,9 +608,9 @@ def test_what_waits_for_its_turn_is_received_no_further_than_it_may_be_held(begi
     busy = begin()
     frame = busy.one.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
     busy.one.send(frame * (HELD_BYTES // len(frame)) + frame * 100)
-    assert not busy.one.carrier.is_reading
+    assert not busy.one.channel.is_reading
 
-    while not busy.one.carrier.is_reading:
+    while not busy.one.channel.is_reading:
         busy.turn()
 
 
@@ -673,7 +673,7 @@ def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin
     busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), has_answer=False))
     for _ in range(1000):
         busy.turn()
-    assert busy.one.carrier.is_closed and busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
+    assert busy.one.channel.is_closed and busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
 
 
 def test_more_elements_than_one_request_may_have_end_the_connection_after_earlier_answers(begin: Begin) -> None:
@@ -685,18 +685,18 @@ def test_more_elements_than_one_request_may_have_end_the_connection_after_earlie
     busy.one.send(struct.pack(">i", len(frame) + len(body)) + frame + body)
     for _ in range(10):
         busy.turn()
-    assert len(busy.one.answers()) == 1 and busy.one.carrier.is_closed
+    assert len(busy.one.answers()) == 1 and busy.one.channel.is_closed
 
 
 def test_a_server_that_stops_finishes_a_long_request(begin: Begin) -> None:
     busy = begin()
     busy.one.send(busy.one.frame(ApiKey.METADATA, 9, metadata_of(5000)))
     busy.one.session.finish()
-    assert not busy.one.carrier.is_closed
+    assert not busy.one.channel.is_closed
 
     answers, _ = busy.until_answered(1)
 
-    assert len(answers) == 1 and busy.one.carrier.is_closed
+    assert len(answers) == 1 and busy.one.channel.is_closed
 
 
 def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -> None:
@@ -707,7 +707,7 @@ def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -
     for _ in range(1000):
         busy.turn()
     assert busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
-    assert busy.one.carrier.said == b"" and len(busy.bench.timers) == 0
+    assert busy.one.channel.said == b"" and len(busy.bench.timers) == 0
 
 
 def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begin: Begin) -> None:
@@ -717,7 +717,7 @@ def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begi
     for _ in range(1000):
         busy.turn()
     assert busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
-    assert busy.one.carrier.said == b"" and len(busy.bench.timers) == 0
+    assert busy.one.channel.said == b"" and len(busy.bench.timers) == 0
 
 
 def fetch_from(partitions: int, *, max_wait_ms: int, topic: str = TOPIC) -> FetchRequest:
@@ -752,7 +752,7 @@ def test_a_fetch_of_many_partitions_is_read_in_many_turns_before_and_after_its_w
     rows = answer.message.responses[0].partitions
     assert [row.partition_index for row in rows] == list(range(MANY))
     assert [bool(row.records) for row in rows] == [ends_by == "append"] + [False] * (MANY - 1)
-    assert busy.one.carrier.is_closed == (ends_by == "stop")
+    assert busy.one.channel.is_closed == (ends_by == "stop")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="asks Linux which files are open")

@@ -123,6 +123,6 @@ def test_both_ways_answer_and_append_alike(tmp_path: Path, seed: int) -> None:
         del stream[:size_bytes]
 
     assert usual.rows() == expected
-    assert not usual.talk.carrier.is_closed
+    assert not usual.talk.channel.is_closed
     assert usual.logs() == general.logs()
     assert sum("error_code=0" in row[2] for row in expected) > 50, "many were taken"

@@ -5,21 +5,21 @@ from __future__ import annotations
 import pytest
 
 from ottla.config.log_config import LogConfig
-from ottla.storage.cleanup.retention import Expired, SegmentFacts, find_expired
+from ottla.storage.cleanup.retention import Expired, SegmentInfo, find_expired
 
 NOW_MS = 1_000_000
 CONFIG = LogConfig(retention_ms=1_000, retention_bytes=-1)
 
 
-def segments(*ages_ms: int, size_bytes: int = 100, modified_ms: int = NOW_MS) -> list[SegmentFacts]:
+def segments(*ages_ms: int, size_bytes: int = 100, modified_ms: int = NOW_MS) -> list[SegmentInfo]:
     """Segments of ten offsets each, so many milliseconds old."""
     return [
-        SegmentFacts(10 * (slot + 1), size_bytes, NOW_MS - age_ms, modified_ms) for slot, age_ms in enumerate(ages_ms)
+        SegmentInfo(10 * (slot + 1), size_bytes, NOW_MS - age_ms, modified_ms) for slot, age_ms in enumerate(ages_ms)
     ]
 
 
 def expired(
-    found: list[SegmentFacts], config: LogConfig = CONFIG, *, start: int = 0, high_watermark: int | None = None
+    found: list[SegmentInfo], config: LogConfig = CONFIG, *, start: int = 0, high_watermark: int | None = None
 ) -> Expired:
     end = found[-1].end_offset if high_watermark is None else high_watermark
     return find_expired(found, config, log_start_offset=start, high_watermark=end, now_ms=NOW_MS)
@@ -37,7 +37,7 @@ def test_a_younger_segment_keeps_those_behind_it() -> None:
 
 def test_all_segments_may_go_but_no_empty_newest_one() -> None:
     assert expired(segments(2_000, 2_000)).segments == 2
-    empty = [*segments(2_000), SegmentFacts(10, 0, -1, 0)]
+    empty = [*segments(2_000), SegmentInfo(10, 0, -1, 0)]
     assert expired(empty).segments == 1
 
 
@@ -55,14 +55,14 @@ def test_segment_from_the_future_is_as_old_as_its_file() -> None:
 
 @pytest.mark.parametrize("timestamp_ms", [-1, 0])
 def test_segment_without_times_is_as_old_as_its_file(timestamp_ms: int) -> None:
-    old = SegmentFacts(10, 100, timestamp_ms, NOW_MS - 1_001)
-    young = SegmentFacts(20, 100, timestamp_ms, NOW_MS - 999)
+    old = SegmentInfo(10, 100, timestamp_ms, NOW_MS - 1_001)
+    young = SegmentInfo(20, 100, timestamp_ms, NOW_MS - 999)
     assert expired([old, young]).segments == 1
 
 
 def test_seconds_in_place_of_milliseconds_look_old() -> None:
     """confluentinc/librdkafka#1238, KAFKA-20609: records in seconds went at once."""
-    assert expired([SegmentFacts(10, 100, NOW_MS // 1_000, NOW_MS)]).segments == 1
+    assert expired([SegmentInfo(10, 100, NOW_MS // 1_000, NOW_MS)]).segments == 1
 
 
 def test_size_counts_until_the_rest_would_be_too_small() -> None:

@@ -13,7 +13,7 @@ from ottla.records.validation import ProduceRules, validate_produced
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import (
-    BatchFacts,
+    BatchMetadata,
     CorruptSnapshot,
     ProducerStates,
     decode_snapshot,
@@ -106,8 +106,8 @@ def facts(
     timestamp_ms: int = NOW_MS,
     sequence: int = 0,
     is_transactional: bool = False,
-) -> BatchFacts:
-    return BatchFacts(producer_id, 0, sequence, base_offset, base_offset, timestamp_ms, is_transactional)
+) -> BatchMetadata:
+    return BatchMetadata(producer_id, 0, sequence, base_offset, base_offset, timestamp_ms, is_transactional)
 
 
 def test_silent_producer_is_forgotten() -> None:

@@ -282,7 +282,7 @@ class JafkaTopics:
         while left_bytes > 0:
             offsets = partition.offsets()
             position = max(log.next_kafka_offset, offsets.log_start_offset)
-            if position >= offsets.high_watermark or self.broker.turns.is_over():
+            if position >= offsets.high_watermark or self.broker.time_slices.is_over():
                 return
             stretch = read_values(partition, position)
             messages = build_set(stretch.values)

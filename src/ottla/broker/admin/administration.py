@@ -8,17 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaAnswer, decide_alter_client_quotas
-from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramAnswer, decide_alter_scram_users
+from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults, decide_alter_client_quotas
+from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramResults, decide_alter_scram_users
 from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.quorum import QuorumImage
-from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentAnswer
+from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
 from ottla.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
-from ottla.engine import ActiveProducer, LogDirectoryFacts, RecordLog
+from ottla.engine import ActiveProducer, LogDirectoryInfo, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -61,7 +61,7 @@ class Administration:
 
     def reassign_partitions(
         self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
-    ) -> Committed[ReassignmentAnswer]:
+    ) -> Committed[ReassignmentResults]:
         """Change partitions' replicas. Raises `KafkaStorageError`."""
         return self._metadata.reassign_partitions(
             reassignments, allow_replication_factor_change=allow_replication_factor_change
@@ -71,7 +71,7 @@ class Administration:
 
     def alter_client_quotas(
         self, alterations: Sequence[QuotaAlteration], *, validate_only: bool = False
-    ) -> Committed[QuotaAnswer]:
+    ) -> Committed[QuotaResults]:
         """Change quotas. Raises `KafkaStorageError`."""
         decision = decide_alter_client_quotas(self._metadata.view, alterations)
         return self._metadata.commit(decision, validate_only=validate_only)
@@ -83,13 +83,13 @@ class Administration:
         quotas = self._metadata.view.client_quotas
         return [(entity, quotas.of(entity)) for entity in quotas.matching(filters, strict=strict)]
 
-    def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Committed[ScramAnswer]:
+    def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Committed[ScramResults]:
         """Change what proves users' passwords. Raises `KafkaStorageError`."""
         return self._metadata.commit(decide_alter_scram_users(self._metadata.view, alterations))
 
     # -- logs -----------------------------------------------------------------------------------------------------
 
-    def log_directories(self) -> Sequence[LogDirectoryFacts]:
+    def log_directories(self) -> Sequence[LogDirectoryInfo]:
         """Where logs are kept, and which."""
         return self._log.describe_directories()
 

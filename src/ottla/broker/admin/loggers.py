@@ -11,7 +11,7 @@ import logging
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from ottla.broker.metadata.alter_configs import AlterConfigsAnswer, ConfigAlteration
+from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 from ottla.config.alter import Operation, check_resource
 from ottla.config.describe import UNKNOWN_TYPE, ConfigEntry, ConfigSource
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
@@ -104,7 +104,7 @@ def describe_loggers(keys: Collection[str] | None = None) -> list[ConfigEntry]:
 
 def alter_logger_resources(
     alterations: Sequence[ConfigAlteration], node_id: int, *, validate_only: bool = False
-) -> AlterConfigsAnswer:
+) -> AlterConfigsResults:
     """Alter what a request asks of this broker's loggers: one answer for each resource, None where it was done."""
     names = [alteration.name for alteration in alterations]
     answer: list[KafkaError | None] = []

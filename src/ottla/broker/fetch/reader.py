@@ -90,7 +90,9 @@ class FetchWaiter:
 
     __slots__ = ("_fetching", "_found", "_places", "_plan", "_reply", "_sizes", "_total_bytes")
 
-    def __init__(self, fetching: Fetching, plan: FetchPlan, reads: Sequence[PartitionRead], reply: WaitReply) -> None:
+    def __init__(
+        self, fetching: FetchReader, plan: FetchPlan, reads: Sequence[PartitionRead], reply: WaitReply
+    ) -> None:
         self._fetching = fetching
         self._plan = plan
         self._reply = reply
@@ -134,7 +136,7 @@ class FetchWaiter:
         self._reply(self._found)
 
 
-class Fetching:
+class FetchReader:
     """Reads plans, and lets those wait that find too little."""
 
     __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory")

@@ -40,10 +40,10 @@ class QuotaAlteration:
     changes: Sequence[tuple[str, float | None]]
 
 
-QuotaAnswer = Sequence[tuple[Mapping[str, str | None], KafkaError | None]]
+QuotaResults = Sequence[tuple[Mapping[str, str | None], KafkaError | None]]
 
 
-def decide_alter_client_quotas(view: MetadataView, alterations: Sequence[QuotaAlteration]) -> Decision[QuotaAnswer]:
+def decide_alter_client_quotas(view: MetadataView, alterations: Sequence[QuotaAlteration]) -> Decision[QuotaResults]:
     """Decide a whole request. The answer has one row for each entity, None where it was done."""
     times = Counter(frozenset(alteration.entity.items()) for alteration in alterations)
     answer: dict[QuotaEntity, tuple[Mapping[str, str | None], KafkaError | None]] = {}

@@ -51,12 +51,12 @@ class ConfigAlteration(NamedTuple):
         return self.resource_type == ResourceType.BROKER_LOGGER and not self.replaces
 
 
-AlterConfigsAnswer = Sequence[KafkaError | None]
+AlterConfigsResults = Sequence[KafkaError | None]
 
 
 def decide_alter_configs(
     view: MetadataView, alterations: Sequence[ConfigAlteration], config: BrokerConfig
-) -> Decision[AlterConfigsAnswer]:
+) -> Decision[AlterConfigsResults]:
     """Decide a whole request; `config` are the broker's settings as of now.
 
     The answer has one entry per alteration, in their order: None where it was done.

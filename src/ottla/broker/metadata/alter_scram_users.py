@@ -55,10 +55,10 @@ class CredentialUpsertion:
 
 
 CredentialAlteration = CredentialDeletion | CredentialUpsertion
-ScramAnswer = Mapping[str, KafkaError | None]
+ScramResults = Mapping[str, KafkaError | None]
 
 
-def decide_alter_scram_users(view: MetadataView, alterations: Sequence[CredentialAlteration]) -> Decision[ScramAnswer]:
+def decide_alter_scram_users(view: MetadataView, alterations: Sequence[CredentialAlteration]) -> Decision[ScramResults]:
     """Decide a whole request, deletions first. The answer has one entry for each user, None where it was done."""
     answer: dict[str, KafkaError | None] = {}
     records: dict[str, MetadataRecord] = {}

@@ -18,7 +18,7 @@ from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.control import kraft_version_level, quorum_voter
 from ottla.broker.metadata.create_topics import (
     CreatedTopic,
-    CreateTopicsAnswer,
+    CreateTopicsResults,
     NewTopic,
     TopicPlacement,
     check_total,
@@ -60,10 +60,10 @@ from ottla.model import METADATA_TOPIC, METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicI
 from ottla.protocol.primitives import DecodeError
 
 if TYPE_CHECKING:
-    from ottla.broker.metadata.alter_configs import AlterConfigsAnswer, ConfigAlteration
-    from ottla.broker.metadata.create_partitions import CreatePartitionsAnswer, GrownTopic
+    from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+    from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
     from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference
-    from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentAnswer
+    from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
     from ottla.config.describe import ConfigEntry
 
 _log = logging.getLogger(__name__)
@@ -229,13 +229,13 @@ class MetadataController:
 
     def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
-    ) -> Committed[CreateTopicsAnswer]:
+    ) -> Committed[CreateTopicsResults]:
         """Create topics. Raises `PolicyViolation` for a request that is too large as a whole."""
         return self.commit(self._decide_new_topics(topics), validate_only=validate_only, takes_room=True)
 
     def create_topics_in_steps(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
-    ) -> Steps[Committed[CreateTopicsAnswer]]:
+    ) -> Steps[Committed[CreateTopicsResults]]:
         """As `create_topics`; of very many partitions some at a time, with a batch of records for each time.
 
         What keeps the rest from being appended stands in the answer then. The ticket is that of the last batch.
@@ -286,7 +286,7 @@ class MetadataController:
 
     def _decide_new_topics(
         self, topics: Sequence[NewTopic], companions: Container[str] = ()
-    ) -> Decision[CreateTopicsAnswer]:
+    ) -> Decision[CreateTopicsResults]:
         return decide_create_topics(
             self._state,
             topics,
@@ -296,11 +296,11 @@ class MetadataController:
             companions=companions,
         )
 
-    def auto_create_topics(self, names: Iterable[str]) -> Committed[CreateTopicsAnswer]:
+    def auto_create_topics(self, names: Iterable[str]) -> Committed[CreateTopicsResults]:
         """Create topics that clients or coordinators miss, as the configuration says they are made. Never raises."""
         return at_once(self.auto_create_topics_in_steps(names))
 
-    def auto_create_topics_in_steps(self, names: Iterable[str]) -> Steps[Committed[CreateTopicsAnswer]]:
+    def auto_create_topics_in_steps(self, names: Iterable[str]) -> Steps[Committed[CreateTopicsResults]]:
         """As `auto_create_topics`, some topics at a time."""
         topics = []
         for name in dict.fromkeys(names):
@@ -312,7 +312,7 @@ class MetadataController:
         except KafkaError as error:
             return Committed({topic.name: error for topic in topics}, None)
 
-    def create_internal_topic(self, name: str) -> Committed[CreateTopicsAnswer]:
+    def create_internal_topic(self, name: str) -> Committed[CreateTopicsResults]:
         """Create a topic of the broker's own. Never raises."""
         decision = self._decide_new_topics([topic_to_create(name, self.settings.values)])
         try:
@@ -360,7 +360,7 @@ class MetadataController:
 
     def create_partitions(
         self, topics: Sequence[GrownTopic], *, validate_only: bool = False
-    ) -> Committed[CreatePartitionsAnswer]:
+    ) -> Committed[CreatePartitionsResults]:
         """Give topics more partitions. Raises `PolicyViolation` for a request that is too large as a whole."""
         from ottla.broker.metadata.create_partitions import decide_create_partitions
 
@@ -374,7 +374,7 @@ class MetadataController:
 
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
-    ) -> Committed[AlterConfigsAnswer]:
+    ) -> Committed[AlterConfigsResults]:
         """Change settings of topics, brokers, groups and client metrics."""
         from ottla.broker.metadata.alter_configs import decide_alter_configs
 
@@ -383,7 +383,7 @@ class MetadataController:
 
     def reassign_partitions(
         self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
-    ) -> Committed[ReassignmentAnswer]:
+    ) -> Committed[ReassignmentResults]:
         """Change partitions' replicas. A leader epoch that was only raised in memory is recorded with it."""
         from ottla.broker.metadata.reassign_partitions import decide_reassignments
 

@@ -34,12 +34,12 @@ class GrownTopic:
     assignments: Sequence[Sequence[int]] | None = None
 
 
-CreatePartitionsAnswer = Mapping[str, KafkaError | None]
+CreatePartitionsResults = Mapping[str, KafkaError | None]
 
 
 def decide_create_partitions(
     view: MetadataView, topics: Sequence[GrownTopic], *, directory_id: bytes, is_closed: bool = False
-) -> Decision[CreatePartitionsAnswer]:
+) -> Decision[CreatePartitionsResults]:
     """Decide a whole request. The answer has None where a topic grows.
 
     `is_closed` when none of this broker's log directories takes new partitions.

@@ -71,7 +71,7 @@ class TopicPlacement(NamedTuple):
     """True when none of this broker's log directories takes new partitions."""
 
 
-CreateTopicsAnswer = Mapping[str, CreatedTopic | KafkaError]
+CreateTopicsResults = Mapping[str, CreatedTopic | KafkaError]
 
 
 def decide_create_topics(
@@ -82,7 +82,7 @@ def decide_create_topics(
     check_configs: Callable[[Mapping[str, str]], None],
     new_topic_id: Callable[[], TopicId],
     companions: Container[str] = (),
-) -> Decision[CreateTopicsAnswer]:
+) -> Decision[CreateTopicsResults]:
     """Decide a whole request; `validate_only` is the caller's matter, who then leaves the records alone.
 
     `companions` are the other topics of a request that is decided in parts: names may collide with theirs.

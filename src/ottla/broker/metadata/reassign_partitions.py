@@ -31,7 +31,7 @@ class Reassignment(NamedTuple):
     replicas: Sequence[int] | None
 
 
-ReassignmentAnswer = Sequence[KafkaError | None]
+ReassignmentResults = Sequence[KafkaError | None]
 
 
 def decide_reassignments(
@@ -40,7 +40,7 @@ def decide_reassignments(
     *,
     allow_replication_factor_change: bool,
     is_closed: bool = False,
-) -> Decision[ReassignmentAnswer]:
+) -> Decision[ReassignmentResults]:
     """Decide a whole request. The answer has one entry for each reassignment, in their order: None where it is done.
 
     `is_closed` when none of this broker's log directories takes new partitions.

@@ -1,4 +1,4 @@
-"""`KernelSyncs`: fsyncs that Linux does by itself, and tells the event loop of through a descriptor (`io_submit`).
+"""`AsyncFsync`: fsyncs that Linux does by itself, and tells the event loop of through a descriptor (`io_submit`).
 
 A thread that syncs one file is woken for it, takes the interpreter's lock from the loop when it is done, and wakes the
 loop: with a file for each partition that costs more than the sync. Here one call hands over all files of a turn.
@@ -26,7 +26,7 @@ _NEGATIVE: Final = 1 << 63
 """From here on the unsigned result is a negative number of an error."""
 
 
-class KernelSyncs:
+class AsyncFsync:
     """The kernel's queue of files to sync. All methods run on the loop."""
 
     __slots__ = ("_context", "_is_refused", "_load", "_loop", "_new_sync", "_running")

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from ottla.broker.runtime.async_fsync import KernelSyncs
+from ottla.broker.runtime.async_fsync import AsyncFsync
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
 
@@ -30,7 +30,7 @@ class LoopOffload:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._is_closed = False
-        self._kernel = KernelSyncs(loop)
+        self._kernel = AsyncFsync(loop)
         self._synced_by_threads = 0
         self._executor = ThreadPoolExecutor(THREADS, thread_name_prefix="ottla-blocking")
 

@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar, cast
 
 from ottla.clock import Clock, Timers
 
-TURN_SECONDS: Final = 0.01
+SLICE_SECONDS: Final = 0.01
 """Long enough that giving a turn back costs nothing to speak of, and short beside what clients notice."""
 
 PAUSE_SECONDS: Final = 10.0
@@ -44,7 +44,7 @@ def at_once(steps: Steps[T]) -> T:
             return cast(T, end.value)
 
 
-class Turns:
+class TimeSlices:
     """What is left of this turn, and who goes on in the next one. One for each loop."""
 
     __slots__ = (
@@ -120,7 +120,7 @@ class Turns:
 
     def _begin(self, now: float) -> None:
         self._is_begun = True
-        self._ends_at = now + TURN_SECONDS
+        self._ends_at = now + SLICE_SECONDS
         self._timers.call_at(now, self._next)
 
     def _next(self) -> None:
@@ -141,14 +141,14 @@ class Turns:
 
 
 class LongWork:
-    """Steps that are being done. Made by `Turns.run`."""
+    """Steps that are being done. Made by `TimeSlices.run`."""
 
-    __slots__ = ("_done", "_failed", "_is_long", "_steps", "_turns", "is_over")
+    __slots__ = ("_done", "_failed", "_is_long", "_steps", "_time_slices", "is_over")
 
     def __init__(
-        self, turns: Turns, steps: Steps[Any], done: Callable[[Any], None], failed: Callable[[Exception], None]
+        self, turns: TimeSlices, steps: Steps[Any], done: Callable[[Any], None], failed: Callable[[Exception], None]
     ) -> None:
-        self._turns = turns
+        self._time_slices = turns
         self._steps = steps
         self._done = done
         self._failed = failed
@@ -160,7 +160,7 @@ class LongWork:
         try:
             while True:
                 next(self._steps)
-                if self._turns.is_over():
+                if self._time_slices.is_over():
                     break
         except StopIteration as end:
             self._end()
@@ -171,10 +171,10 @@ class LongWork:
         else:
             if not self._is_long:
                 self._is_long = True
-                self._turns.begin_long()
-            self._turns.wait(self.go_on)
+                self._time_slices.begin_long()
+            self._time_slices.wait(self.go_on)
 
     def _end(self) -> None:
         self.is_over = True
         if self._is_long:
-            self._turns.end_long()
+            self._time_slices.end_long()

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import GroupLink
-from ottla.client.group.offsets import CommitAnswers, OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.errors import (
     GroupIdNotFound,
@@ -216,11 +216,11 @@ class Groups:
         """Return what a group has committed: for these partitions, else for all. A group that is not there has none."""
         return await fetch_committed(GroupLink(self._cluster, group_id), partitions, require_stable=False)
 
-    async def commit(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> CommitAnswers:
+    async def commit(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> CommitResults:
         """Set a group's offsets, which works while nobody is in it; returns for each why it was refused, or None."""
         return await commit_offsets(GroupLink(self._cluster, group_id), offsets)
 
-    async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitAnswers:
+    async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
         """Forget offsets of topics that no member wants."""
         connection = await GroupLink(self._cluster, group_id).connection()
         topics: dict[str, list[OffsetDeleteRequestPartition]] = {}

@@ -32,7 +32,7 @@ from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subs
 from ottla.client.errors import NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.list_offsets import OffsetAndTimestamp, OffsetAnswers, list_offsets
+from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
@@ -382,7 +382,7 @@ def _with_overrides(
     return settings
 
 
-def _or_raise(answers: OffsetAnswers) -> dict[TopicPartition, OffsetAndTimestamp]:
+def _or_raise(answers: OffsetResults) -> dict[TopicPartition, OffsetAndTimestamp]:
     for answer in answers.values():
         if isinstance(answer, KafkaError):
             raise answer

@@ -50,12 +50,12 @@ class MemberIdentity:
 
 
 NOBODY: Final = MemberIdentity()
-CommitAnswers = dict[TopicPartition, "KafkaError | None"]
+CommitResults = dict[TopicPartition, "KafkaError | None"]
 
 
 async def commit_offsets(
     link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NOBODY
-) -> CommitAnswers:
+) -> CommitResults:
     """Commit; returns for each partition why it failed, or None. Raises what kept all of it from being answered."""
     if not offsets:
         return {}
@@ -76,7 +76,7 @@ async def commit_offsets(
 
 async def _commit_once(
     link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity, deadline: float
-) -> CommitAnswers:
+) -> CommitResults:
     connection = await link.connection(deadline=deadline)
     version = connection.version_for(ApiKey.OFFSET_COMMIT)
     ids = await _topic_ids(link.cluster, {partition.topic for partition in offsets}, version)

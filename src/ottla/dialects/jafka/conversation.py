@@ -15,7 +15,7 @@ from typing import Final
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed
 from ottla.dialects.jafka.handlers import JafkaHandlers
-from ottla.dialects.session import Carrier, Peer
+from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
 RECEIVE_BYTES: Final = 64 * 1024
@@ -26,12 +26,12 @@ _log = logging.getLogger(__name__)
 class Conversation(ABC):
     """The `Session` of one connection. `buffer` is one for all of a listener, which each empties at once."""
 
-    __slots__ = ("_buffer", "_is_finishing", "_is_over", "_peer", "_steps", "_turns", "carrier", "pile")
+    __slots__ = ("_buffer", "_is_finishing", "_is_over", "_peer", "_steps", "_time_slices", "channel", "pile")
 
-    def __init__(self, handlers: JafkaHandlers, buffer: memoryview, carrier: Carrier, peer: Peer) -> None:
-        self._turns = handlers.topics.broker.turns
+    def __init__(self, handlers: JafkaHandlers, buffer: memoryview, channel: Channel, peer: Peer) -> None:
+        self._time_slices = handlers.topics.broker.time_slices
         self._steps: Steps[None] | None = None  # of the request that is being done
-        self.carrier = carrier
+        self.channel = channel
         self.pile = bytearray()
         """What came and was not taken yet."""
         self._buffer = buffer
@@ -71,18 +71,18 @@ class Conversation(ABC):
                 self._steps = self.take_next()
             if self._steps is None:
                 if not self._is_over:
-                    self.carrier.resume_reading()
+                    self.channel.resume_reading()
                 return
-            if not is_first and self._turns.is_over():
-                self._turns.wait(self.resume)
+            if not is_first and self._time_slices.is_over():
+                self._time_slices.wait(self.resume)
                 break
             is_first = False
             self._step(self._steps)
         if not self._is_over:
-            self.carrier.pause_reading()
+            self.channel.pause_reading()
 
     def _may_begin(self) -> bool:
-        return not (self._is_over or self.carrier.is_congested)
+        return not (self._is_over or self.channel.is_congested)
 
     def _step(self, steps: Steps[None]) -> None:
         """Go on with a request. One that fails ends with that, as does one that is done."""
@@ -97,7 +97,7 @@ class Conversation(ABC):
 
     def say(self, answer: bytes) -> None:
         if not self._is_over:
-            self.carrier.write(answer)
+            self.channel.write(answer)
 
     def ended(self) -> bool:
         """All that came was answered already, unless the peer does not take its answers."""
@@ -116,4 +116,4 @@ class Conversation(ABC):
         """Close the connection once the answers have left."""
         if not self._is_over:
             self._is_over = True
-            self.carrier.close()
+            self.channel.close()

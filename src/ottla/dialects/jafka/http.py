@@ -13,7 +13,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed, Produce, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
-from ottla.dialects.session import Carrier, Peer
+from ottla.dialects.session import Channel, Peer
 from ottla.records.jafka import build_set
 
 MAX_HEAD_BYTES: Final = 16 * 1024
@@ -33,8 +33,8 @@ class JafkaHttpDialect:
         self.max_body_bytes = max_body_bytes
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
 
-    def connect(self, carrier: Carrier, peer: Peer) -> JafkaHttpSession:
-        return JafkaHttpSession(self, carrier, peer)
+    def connect(self, channel: Channel, peer: Peer) -> JafkaHttpSession:
+        return JafkaHttpSession(self, channel, peer)
 
 
 class JafkaHttpSession(Conversation):
@@ -42,8 +42,8 @@ class JafkaHttpSession(Conversation):
 
     __slots__ = ("_dialect",)
 
-    def __init__(self, dialect: JafkaHttpDialect, carrier: Carrier, peer: Peer) -> None:
-        super().__init__(dialect.handlers, dialect.buffer, carrier, peer)
+    def __init__(self, dialect: JafkaHttpDialect, channel: Channel, peer: Peer) -> None:
+        super().__init__(dialect.handlers, dialect.buffer, channel, peer)
         self._dialect = dialect
 
     def take_next(self) -> Steps[None] | None:

@@ -12,7 +12,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed, decode_request
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
-from ottla.dialects.session import Carrier, Peer
+from ottla.dialects.session import Channel, Peer
 
 SIZE_BYTES: Final = 4
 COPIED_BYTES: Final = 64 * 1024
@@ -29,8 +29,8 @@ class JafkaDialect:
         self.max_request_bytes = max_request_bytes
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
 
-    def connect(self, carrier: Carrier, peer: Peer) -> JafkaSession:
-        return JafkaSession(self, carrier, peer)
+    def connect(self, channel: Channel, peer: Peer) -> JafkaSession:
+        return JafkaSession(self, channel, peer)
 
 
 class JafkaSession(Conversation):
@@ -38,8 +38,8 @@ class JafkaSession(Conversation):
 
     __slots__ = ("_dialect",)
 
-    def __init__(self, dialect: JafkaDialect, carrier: Carrier, peer: Peer) -> None:
-        super().__init__(dialect.handlers, dialect.buffer, carrier, peer)
+    def __init__(self, dialect: JafkaDialect, channel: Channel, peer: Peer) -> None:
+        super().__init__(dialect.handlers, dialect.buffer, channel, peer)
         self._dialect = dialect
 
     def take_next(self) -> Steps[None] | None:

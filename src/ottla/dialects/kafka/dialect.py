@@ -9,7 +9,7 @@ from ottla.broker.broker import Broker
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
-from ottla.dialects.session import Carrier, Peer
+from ottla.dialects.session import Channel, Peer
 from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
 
 IMPORT_AFTER_SECONDS: Final = 10.0
@@ -32,9 +32,9 @@ class KafkaDialect:
         self._max_request_bytes = max_request_bytes
         self._import_in(IMPORT_AFTER_SECONDS)
 
-    def connect(self, carrier: Carrier, peer: Peer) -> KafkaSession:
+    def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
         reader = FrameReader(self._buffers, self._max_request_bytes)
-        return KafkaSession(self.router, RequestContext(self._broker, peer), carrier, reader)
+        return KafkaSession(self.router, RequestContext(self._broker, peer), channel, reader)
 
     def _import_in(self, seconds: float) -> None:
         self._broker.timers.call_at(self._broker.clock.monotonic() + seconds, self._import_next)

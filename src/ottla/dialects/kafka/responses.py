@@ -2,7 +2,7 @@
 
 * a response: it leaves as soon as those before it have left;
 * None: there is nothing to say (Produce with acks=0);
-* a `LaterAnswer`: the response comes when something happens, without a task;
+* a `DeferredResponse`: the response comes when something happens, without a task;
 * `Steps` whose result is one of these, for what may be asked so much of that others must be heard in between. What
   they have is of the request's own connection, on which nothing else is begun before their end.
 """
@@ -22,7 +22,7 @@ RowT = TypeVar("RowT")
 
 ANONYMOUS = "User:ANONYMOUS"
 """The principal of everyone on a listener without authentication."""
-ROWS_A_STEP: Final = 32
+ITEMS_PER_STEP: Final = 32
 """How many rows of an answer are found between two yields, about: a millisecond's worth where a row costs most."""
 
 
@@ -47,7 +47,7 @@ class RequestContext:
         return self.peer.listener_name
 
 
-class LaterAnswer:
+class DeferredResponse:
     """A response that comes later. The handler completes it; the session was told to listen."""
 
     __slots__ = ("_on_complete", "cancel", "frame", "hurry", "is_complete", "response", "steps")
@@ -82,17 +82,17 @@ class LaterAnswer:
         self._on_complete = on_complete
 
 
-def rows_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[list[RowT]]:
+def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[list[RowT]]:
     """Find the row of each item, some at a time."""
     rows: list[RowT] = []
     for item in items:
         rows.append(row(item))
-        if len(rows) % ROWS_A_STEP == 0:
+        if len(rows) % ITEMS_PER_STEP == 0:
             yield
     return rows
 
 
-Settled = Message | LaterAnswer | None
-HandlerAnswer = Settled | Steps[Settled]
-Handler = Callable[[Any, RequestContext], HandlerAnswer]
+Settled = Message | DeferredResponse | None
+HandlerResult = Settled | Steps[Settled]
+Handler = Callable[[Any, RequestContext], HandlerResult]
 """Takes the decoded request, of the class that belongs to its API."""

@@ -23,10 +23,10 @@ from typing import Final, NamedTuple, cast
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS, answer_usual
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled
+from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS, handle_fast_path
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
-from ottla.dialects.session import Carrier, Part
+from ottla.dialects.session import Channel, Part
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import DecodeError, Message, TooManyElements, decode, decode_in_steps
 from ottla.protocol.connection import FrameReader, InvalidFrame
@@ -61,14 +61,14 @@ class Slot(NamedTuple):
     api_key: int
     api_version: int
     correlation_id: int
-    answer: LaterAnswer
+    answer: DeferredResponse
 
 
 class KafkaSession:
     """The `Session` of a Kafka connection."""
 
     __slots__ = (
-        "_carrier",
+        "_channel",
         "_context",
         "_is_advancing",
         "_is_alone",
@@ -81,22 +81,22 @@ class KafkaSession:
         "_router",
         "_routes",
         "_slots",
-        "_turns",
+        "_time_slices",
         "_work",
     )
 
-    def __init__(self, router: Router, context: RequestContext, carrier: Carrier, reader: FrameReader) -> None:
+    def __init__(self, router: Router, context: RequestContext, channel: Channel, reader: FrameReader) -> None:
         self._router = router
         self._routes = router.known
         self._context = context
-        self._carrier = carrier
+        self._channel = channel
         self._reader = reader
         self._out: list[Part] = []
         self._slots: deque[Slot] = deque()
         self._parked: memoryview | None = None  # a frame that waits until all before it are answered
-        self._turns = context.broker.turns
+        self._time_slices = context.broker.time_slices
         self._is_waiting = False  # until the loop's next turn
-        self._work: LaterAnswer | None = None  # of a request that is answered in steps
+        self._work: DeferredResponse | None = None  # of a request that is answered in steps
         self._is_alone = False  # the request in progress allows no other beside it
         self._is_advancing = False
         self._is_finishing = False
@@ -142,7 +142,7 @@ class KafkaSession:
             or self._is_waiting
             or self._is_finishing
             or self._is_over
-            or self._carrier.is_congested
+            or self._channel.is_congested
             or (self._parked is not None and bool(self._slots))
             or len(self._slots) >= IN_PROGRESS_AT_MOST
         )
@@ -165,23 +165,23 @@ class KafkaSession:
             done = self._handle_next()
             if not done:
                 self._flush()
-                self._carrier.resume_reading()
+                self._channel.resume_reading()
                 return
             if done >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
                 self._flush()
             looked_after += done
             if looked_after >= LOOK_AFTER:
                 looked_after = LOOK_AFTER - GENERAL_COST
-                if self._turns.is_over():
+                if self._time_slices.is_over():
                     self._is_waiting = True
-                    self._turns.wait(self._take_turn)
+                    self._time_slices.wait(self._take_turn)
         reader = self._reader
         self._flush()
         reader.hold()
         if self._is_over:
             reader.close()
         elif self._is_waiting or self._work is not None or reader.pending_bytes > HELD_BYTES:
-            self._carrier.pause_reading()  # also lest the peer's end be read before what it had sent until then is done
+            self._channel.pause_reading()  # also lest the peer's end be read before what it had sent until then is done
 
     def _take_turn(self) -> None:
         self._is_waiting = False
@@ -192,7 +192,7 @@ class KafkaSession:
         frame, self._parked = self._parked, None
         if frame is None:
             if not self._slots:
-                answered, is_next_general = answer_usual(self._reader, self._context, self._out)
+                answered, is_next_general = handle_fast_path(self._reader, self._context, self._out)
                 if not is_next_general:
                     return answered
             frame = self._reader.next_frame()
@@ -226,7 +226,7 @@ class KafkaSession:
             self._work_on(header, route, self._do_all(header, route, self._reader.detach(frame), body_at))
             return
         answer = route.handle(request, context)
-        if answer is None or isinstance(answer, (Message, LaterAnswer)):
+        if answer is None or isinstance(answer, (Message, DeferredResponse)):
             self._take(header, route, answer)
         else:
             self._begin(header, route, answer)
@@ -237,7 +237,7 @@ class KafkaSession:
             next(steps)
         except StopIteration as end:
             answer: Settled = end.value
-            if isinstance(answer, LaterAnswer):
+            if isinstance(answer, DeferredResponse):
                 self._work_on(header, route, self._encode(header, answer))
             else:
                 self._take(header, route, answer)
@@ -255,13 +255,13 @@ class KafkaSession:
 
     def _work_on(self, header: RequestHeader, route: Route, steps: Steps[Settled]) -> None:
         """Do the steps of the last request that was taken; where that takes another turn, nothing else is begun."""
-        work = self._turns.run(steps, partial(self._take_result, header, route), self._give_up)
+        work = self._time_slices.run(steps, partial(self._take_result, header, route), self._give_up)
         if not work.is_over:
             self._work = self._new_slot(header)
             self._is_alone = True
 
-    def _new_slot(self, header: RequestHeader) -> LaterAnswer:
-        later = LaterAnswer()
+    def _new_slot(self, header: RequestHeader) -> DeferredResponse:
+        later = DeferredResponse()
         later.listen(self._settle)
         self._slots.append(Slot(header.api_key, header.api_version, header.correlation_id, later))
         return later
@@ -281,11 +281,11 @@ class KafkaSession:
 
     def _encode(self, header: RequestHeader, answer: Settled) -> Steps[Settled]:
         """Encode a response in steps as well, if it took more than this turn to find it."""
-        while isinstance(answer, LaterAnswer) and answer.steps is not None:  # the wait was over before it began
+        while isinstance(answer, DeferredResponse) and answer.steps is not None:  # the wait was over before it began
             answer = yield from answer.steps
         if self._work is None or not isinstance(answer, Message):
             return answer
-        encoded = LaterAnswer()
+        encoded = DeferredResponse()
         encoded.frame = cast(
             "list[Part]",
             (
@@ -302,17 +302,17 @@ class KafkaSession:
         later, self._work = self._work, None
         if self._is_over:
             _drop(answer)
-        elif isinstance(answer, LaterAnswer) and not answer.is_complete:
+        elif isinstance(answer, DeferredResponse) and not answer.is_complete:
             self._wait_for(header, route, answer, later or self._new_slot(header))
         elif later is None:
             self._take(header, route, answer)
-        elif isinstance(answer, LaterAnswer):
+        elif isinstance(answer, DeferredResponse):
             later.frame = answer.frame
             later.complete(answer.response)
         else:
             later.complete(answer)
 
-    def _wait_for(self, header: RequestHeader, route: Route, answer: LaterAnswer, later: LaterAnswer) -> None:
+    def _wait_for(self, header: RequestHeader, route: Route, answer: DeferredResponse, later: DeferredResponse) -> None:
         """What the steps came to is still to be waited for."""
         self._is_alone = not route.is_pipelined
         later.cancel, later.hurry = answer.cancel, answer.hurry
@@ -322,7 +322,7 @@ class KafkaSession:
         elif not self._is_alone:
             self._advance()
 
-    def _go_on(self, header: RequestHeader, route: Route, answer: LaterAnswer, later: LaterAnswer) -> None:
+    def _go_on(self, header: RequestHeader, route: Route, answer: DeferredResponse, later: DeferredResponse) -> None:
         """The wait is over; there may be more to do."""
         if answer.steps is None:
             later.complete(answer.response)
@@ -330,7 +330,7 @@ class KafkaSession:
         self._work = later
         later.cancel = later.hurry = None
         steps = self._do_rest(header, answer.steps)
-        self._turns.run(steps, partial(self._take_result, header, route), self._give_up)
+        self._time_slices.run(steps, partial(self._take_result, header, route), self._give_up)
 
     def _give_up(self, error: Exception) -> None:
         if self._work is not None:
@@ -349,13 +349,13 @@ class KafkaSession:
 
     def _answer(self, header: RequestHeader, response: Message) -> None:
         if self._slots:
-            later = LaterAnswer()
+            later = DeferredResponse()
             later.complete(response)
             self._slots.append(Slot(header.api_key, header.api_version, header.correlation_id, later))
         else:
             self._say(header.api_key, header.api_version, header.correlation_id, response)
 
-    def _answer_later(self, header: RequestHeader, route: Route, answer: LaterAnswer) -> None:
+    def _answer_later(self, header: RequestHeader, route: Route, answer: DeferredResponse) -> None:
         if answer.is_complete and answer.response is not None:
             self._answer(header, answer.response)
         elif not answer.is_complete:
@@ -400,9 +400,9 @@ class KafkaSession:
         self._out = []
         first = out[0]
         if len(out) == 1 and isinstance(first, bytes):
-            self._carrier.write(first)
+            self._channel.write(first)
         else:
-            self._carrier.write_parts(out)
+            self._channel.write_parts(out)
 
     def _maybe_close(self) -> None:
         if self._is_finishing and not self._slots and not self._is_over:
@@ -430,12 +430,12 @@ class KafkaSession:
             return
         self._flush()
         self._is_over = True
-        self._carrier.close()
+        self._channel.close()
 
 
 def _drop(answer: Settled) -> None:
     """Nobody is left to hear an answer: give back what it holds."""
-    if isinstance(answer, LaterAnswer):
+    if isinstance(answer, DeferredResponse):
         if answer.cancel is not None and not answer.is_complete:
             answer.cancel()
         for part in answer.frame:

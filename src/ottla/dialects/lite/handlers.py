@@ -35,7 +35,9 @@ def handle(request: Request, broker: Broker, reply: Reply) -> ValueFetch | None:
     if isinstance(request, Fetch):
         return _fetch(request, broker, reply)
     if isinstance(request, Produce):
-        broker.turns.run(_append(request, broker), partial(_when_appended, request, reply), partial(_refuse, reply))
+        broker.time_slices.run(
+            _append(request, broker), partial(_when_appended, request, reply), partial(_refuse, reply)
+        )
     elif isinstance(request, CreateTopic):
         _create(request, broker, reply)
     else:

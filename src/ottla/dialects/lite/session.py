@@ -13,7 +13,7 @@ from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
 from ottla.dialects.lite.codec import encode_error, read_request
 from ottla.dialects.lite.handlers import handle
-from ottla.dialects.session import Carrier, Peer
+from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
 PIECES_AT_ONCE: Final = 16
@@ -36,16 +36,16 @@ class LiteDialect:
         """How large a batch of a partition may be. Raises `UnknownTopicOrPartition`."""
         return self.broker.partition(topic, partition).config.max_message_bytes
 
-    def connect(self, carrier: Carrier, peer: Peer) -> LiteSession:
-        return LiteSession(self, carrier)
+    def connect(self, channel: Channel, peer: Peer) -> LiteSession:
+        return LiteSession(self, channel)
 
 
 class LiteSession:
     """The `Session` of one lite connection."""
 
-    def __init__(self, dialect: LiteDialect, carrier: Carrier) -> None:
+    def __init__(self, dialect: LiteDialect, channel: Channel) -> None:
         self._dialect = dialect
-        self._carrier = carrier
+        self._channel = channel
         self._received = bytearray()
         self._fetch: ValueFetch | None = None
         self._is_busy = self._is_feeding = self._is_over = False  # busy: an answer is due
@@ -65,24 +65,24 @@ class LiteSession:
 
     def resume(self) -> None:
         """Feed the reader what it needs, as long as there is that much, it is our turn, and nothing else is due."""
-        turns = self._dialect.broker.turns
+        turns = self._dialect.broker.time_slices
         pieces = 0
         self._is_feeding = True
-        while not (self._is_busy or self._is_over or self._carrier.is_congested):
+        while not (self._is_busy or self._is_over or self._channel.is_congested):
             if len(self._received) < self._needed:
-                self._carrier.resume_reading()
+                self._channel.resume_reading()
                 break
             pieces += 1 + self._needed // LARGE_PIECE_BYTES
             if pieces > PIECES_AT_ONCE and turns.is_over():
                 turns.wait(self.resume)
-                self._carrier.pause_reading()  # lest the peer's end be read before what it had sent until then is done
+                self._channel.pause_reading()  # lest the peer's end be read before what it had sent until then is done
                 break
             piece = bytes(self._received[: self._needed])
             del self._received[: self._needed]
             self._feed(piece)
         is_working = self._is_busy and self._fetch is None and bool(self._received)
         if is_working or len(self._received) > max(self._needed, len(self._dialect.buffer)):
-            self._carrier.pause_reading()  # where we work, also lest the peer's end be read before the next request
+            self._channel.pause_reading()  # where we work, also lest the peer's end be read before the next request
         self._is_feeding = False
 
     def ended(self) -> bool:
@@ -122,11 +122,11 @@ class LiteSession:
         if self._is_over:
             return
         if isinstance(answer, bytes):
-            self._carrier.write(answer)
+            self._channel.write(answer)
         elif self._dialect.errors_close:
             self._is_last = True
         else:
-            self._carrier.write(encode_error(answer))
+            self._channel.write(encode_error(answer))
         if self._is_last:
             self._end()
         elif not self._is_feeding:
@@ -134,4 +134,4 @@ class LiteSession:
 
     def _end(self) -> None:
         self._is_over = True
-        self._carrier.close()
+        self._channel.close()

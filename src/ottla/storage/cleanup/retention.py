@@ -53,7 +53,7 @@ _LOGS_AT_ONCE: Final = 50
 _TIME_ENTRY: Final = struct.Struct(">qi")
 
 
-class SegmentFacts(NamedTuple):
+class SegmentInfo(NamedTuple):
     """What retention knows of a segment. `end_offset` is one past its last; times in ms since 1970."""
 
     end_offset: int
@@ -69,11 +69,11 @@ class Expired(NamedTuple):
     reason: str
 
 
-def is_timestamp_in_future(segment: SegmentFacts, now_ms: int) -> bool:
+def is_timestamp_in_future(segment: SegmentInfo, now_ms: int) -> bool:
     return segment.max_timestamp_ms > now_ms
 
 
-def age_ms(segment: SegmentFacts, now_ms: int) -> int:
+def age_ms(segment: SegmentInfo, now_ms: int) -> int:
     """Return how old a segment counts; below zero for a file from the future, which then stays."""
     timestamp_ms = segment.max_timestamp_ms
     if timestamp_ms <= 0 or is_timestamp_in_future(segment, now_ms):
@@ -82,7 +82,7 @@ def age_ms(segment: SegmentFacts, now_ms: int) -> int:
 
 
 def find_expired(
-    segments: Sequence[SegmentFacts], config: LogConfig, *, log_start_offset: int, high_watermark: int, now_ms: int
+    segments: Sequence[SegmentInfo], config: LogConfig, *, log_start_offset: int, high_watermark: int, now_ms: int
 ) -> Expired:
     """Decide for the segments of one log, oldest first."""
     count, reason = 0, ""
@@ -103,7 +103,7 @@ def find_expired(
     return Expired(count, reason)
 
 
-def _count_old(segments: Sequence[SegmentFacts], retention_ms: int, now_ms: int) -> int:
+def _count_old(segments: Sequence[SegmentInfo], retention_ms: int, now_ms: int) -> int:
     """Return how many at the front are too old; those that compaction has emptied go with what follows them."""
     count = 0
     for index, segment in enumerate(segments):
@@ -114,7 +114,7 @@ def _count_old(segments: Sequence[SegmentFacts], retention_ms: int, now_ms: int)
     return count
 
 
-def _count_deletable(segments: Sequence[SegmentFacts], high_watermark: int) -> int:
+def _count_deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> int:
     """Return how many consumers have been able to see in full. An empty newest segment is not worth replacing."""
     for index, segment in enumerate(segments):
         is_newest = index == len(segments) - 1
@@ -150,7 +150,7 @@ class _Look(NamedTuple):
 
     swept: SweptLog
     bases: list[int]
-    facts: list[SegmentFacts]
+    facts: list[SegmentInfo]
 
 
 class Sweeper:
@@ -230,12 +230,12 @@ class Sweeper:
         if expired.segments:
             self._remove(log, expired)
 
-    def _decide(self, swept: SweptLog, facts: Sequence[SegmentFacts], end: int) -> Expired:
+    def _decide(self, swept: SweptLog, facts: Sequence[SegmentInfo], end: int) -> Expired:
         now_ms = self._host.clock.wall_ms()
         start = swept.log_start_offset
         return find_expired(facts, swept.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
 
-    def _warn_of_future(self, log: PartitionLog, facts: Sequence[SegmentFacts]) -> None:
+    def _warn_of_future(self, log: PartitionLog, facts: Sequence[SegmentInfo]) -> None:
         """Say once per segment that its records' times cannot be what retention goes by."""
         for segment, fact in zip(log.segments, facts, strict=True):
             if is_timestamp_in_future(fact, self._host.clock.wall_ms()) and segment.path not in self._warned:
@@ -291,13 +291,13 @@ def look_at(filesystem: FileSystem, swept: SweptLog) -> _Look:
     bases = sorted(int(stem) for stem in stems if stem.isdecimal())
     if not bases:
         raise FileNotFoundError(f"{swept.directory} has no segments")
-    facts: list[SegmentFacts] = []
+    facts: list[SegmentInfo] = []
     for base_offset, following in zip(bases, [*bases[1:], None], strict=True):
         path = f"{swept.directory}/{format_offset(base_offset)}"
         size_bytes = filesystem.size(path + LOG_SUFFIX)
         end_offset = base_offset + bool(size_bytes) if following is None else following
         newest_ms = _newest_timestamp(filesystem, path + TIME_INDEX_SUFFIX)
-        facts.append(SegmentFacts(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
+        facts.append(SegmentInfo(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
     return _Look(swept, bases, facts)
 
 
@@ -327,11 +327,11 @@ def _may_expire(swept: SweptLog) -> bool:
     return "delete" in config.cleanup_policy and (config.retention_ms >= 0 or config.retention_bytes >= 0)
 
 
-def _merge(segment: Segment, found: SegmentFacts | None, now_ms: int) -> SegmentFacts:
+def _merge(segment: Segment, found: SegmentInfo | None, now_ms: int) -> SegmentInfo:
     """Prefer what the log itself knows: the newest segment's index is not on disk yet."""
     timestamp_ms = segment.max_timestamp_ms
     modified_ms = now_ms
     if found is not None:
         timestamp_ms = max(timestamp_ms, found.max_timestamp_ms)
         modified_ms = found.modified_ms
-    return SegmentFacts(segment.next_offset, segment.size_bytes, timestamp_ms, modified_ms)
+    return SegmentInfo(segment.next_offset, segment.size_bytes, timestamp_ms, modified_ms)

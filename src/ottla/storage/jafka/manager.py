@@ -16,7 +16,7 @@ from ottla.engine import (
     AbortedTransaction,
     ActiveProducer,
     EpochEndOffset,
-    LogDirectoryFacts,
+    LogDirectoryInfo,
     LogOffsets,
     ReadLimit,
     ReadResult,
@@ -273,7 +273,7 @@ class JafkaLogs:
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         return ()
 
-    def describe_directories(self) -> Sequence[LogDirectoryFacts]:
+    def describe_directories(self) -> Sequence[LogDirectoryInfo]:
         return self._places.describe_directories()
 
     def keep_in(self, partition: TopicPartition, path: str) -> None:

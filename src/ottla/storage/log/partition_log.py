@@ -46,7 +46,7 @@ from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import Unsynced
 from ottla.storage.log.producer_append import ProducedAppend
-from ottla.storage.log.producer_state import BatchFacts, ProducedBatch, ProducerStates, encode_snapshot, follows
+from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, ProducerStates, encode_snapshot, follows
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, SegmentList, SegmentSlice, format_offset
 
 _log = logging.getLogger(__name__)
@@ -201,7 +201,7 @@ class PartitionLog:
         produced: ProducedAppend | None = None
         if producer_id >= 0:
             is_transactional = attributes & TRANSACTIONAL_BIT != 0
-            facts = BatchFacts(
+            facts = BatchMetadata(
                 producer_id, producer_epoch, base_sequence, base_offset, last_offset, max_timestamp_ms, is_transactional
             )
             produced = ProducedAppend(facts, batch, is_control=attributes & CONTROL_BIT != 0)
@@ -264,16 +264,16 @@ class PartitionLog:
             raise self._undo_append(error) from error
         return self._settle_together(facts, batches)
 
-    def _facts_together(self, batches: Sequence[ValidatedBatch]) -> list[BatchFacts]:
+    def _facts_together(self, batches: Sequence[ValidatedBatch]) -> list[BatchMetadata]:
         """Return what there is to know of the first batches, as far as they may go together."""
-        facts: list[BatchFacts] = []
+        facts: list[BatchMetadata] = []
         end_offset, end_bytes = self.log_end_offset, self.active.size_bytes
         if not end_bytes:
             return facts
         for batch in batches:
             max_timestamp_ms = int(batch.max_timestamp_ms)
             last_offset = end_offset + int(batch.last_offset_delta)
-            fact = BatchFacts(
+            fact = BatchMetadata(
                 int(batch.producer_id),
                 int(batch.producer_epoch),
                 int(batch.base_sequence),
@@ -296,7 +296,7 @@ class PartitionLog:
             end_offset = last_offset + 1
         return facts
 
-    def _is_news(self, fact: BatchFacts) -> bool:
+    def _is_news(self, fact: BatchMetadata) -> bool:
         """True when a producer may send this batch next, and has not done so before."""
         if fact.producer_id < 0:
             return True
@@ -305,7 +305,7 @@ class PartitionLog:
         except KafkaError:  # which `append` will tell
             return False
 
-    def _settle_together(self, facts: list[BatchFacts], batches: Sequence[ValidatedBatch]) -> Sequence[Ticket]:
+    def _settle_together(self, facts: list[BatchMetadata], batches: Sequence[ValidatedBatch]) -> Sequence[Ticket]:
         host = self._host
         is_durable = not host.syncs_appends
         tickets: list[Ticket] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ottla.model import AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.control import EndTransactionMarker, marker_of
-from ottla.storage.log.producer_state import BatchFacts, ProducedBatch, ProducerStates
+from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, ProducerStates
 from ottla.storage.log.segment import Segment
 
 
@@ -14,7 +14,7 @@ class ProducedAppend:
 
     __slots__ = ("_batch", "_facts", "_is_control", "_marker")
 
-    def __init__(self, facts: BatchFacts, batch: bytearray | memoryview, *, is_control: bool) -> None:
+    def __init__(self, facts: BatchMetadata, batch: bytearray | memoryview, *, is_control: bool) -> None:
         self._facts = facts
         self._batch = batch
         self._is_control = is_control
@@ -42,7 +42,7 @@ class ProducedAppend:
 def learn_batch(
     producers: ProducerStates,
     segment: Segment | None,
-    facts: BatchFacts,
+    facts: BatchMetadata,
     marker: EndTransactionMarker | None,
     *,
     is_control: bool,

@@ -51,7 +51,7 @@ class CorruptSnapshot(ValueError):
 
 
 @final
-class BatchFacts:
+class BatchMetadata:
     """What producer state wants to know of a batch: header fields, with the offsets it has or is about to get."""
 
     __slots__ = (
@@ -149,7 +149,7 @@ class ProducerState:
             self.producer_epoch = producer_epoch
 
 
-def follows(batch: BatchFacts, before: BatchFacts) -> bool:
+def follows(batch: BatchMetadata, before: BatchMetadata) -> bool:
     """True when the same producer, or nobody who counts, sent `batch` right after `before`.
 
     Nothing needs to be known of a producer to tell that such a batch may be appended when `before` was.
@@ -200,7 +200,7 @@ class ProducerStates:
     def find(self, producer_id: int) -> ProducerState | None:
         return self._producers.get(producer_id)
 
-    def check(self, batch: BatchFacts, origin: AppendOrigin) -> ProducedBatch | None:
+    def check(self, batch: BatchMetadata, origin: AppendOrigin) -> ProducedBatch | None:
         """Decide about a data batch that is to be appended; returns the batch that it repeats, if it does.
 
         Raises `InvalidProducerEpoch`, `OutOfOrderSequenceNumber`, `InvalidTxnState`.
@@ -237,7 +237,7 @@ class ProducerStates:
                 f"marker of coordinator epoch {marker.coordinator_epoch}, below {state.coordinator_epoch}"
             )
 
-    def update(self, batch: BatchFacts) -> None:
+    def update(self, batch: BatchMetadata) -> None:
         """Learn an appended data batch."""
         state = self._get_or_create(batch.producer_id)
         state.enter_epoch(batch.producer_epoch)
@@ -249,7 +249,7 @@ class ProducerStates:
             state.current_txn_first_offset = batch.base_offset
             self._open_txns[batch.producer_id] = batch.base_offset
 
-    def note_refused(self, batch: BatchFacts) -> None:
+    def note_refused(self, batch: BatchMetadata) -> None:
         """Take note that a batch could not be written: if it was a producer's first, those behind it are not.
 
         Of a producer that it does not know a log takes any sequence, so that one of them could come before it.
@@ -259,7 +259,7 @@ class ProducerStates:
             state.enter_epoch(batch.producer_epoch)
             state.last_timestamp_ms = batch.max_timestamp_ms
 
-    def end_txn(self, batch: BatchFacts, marker: EndTransactionMarker) -> CompletedTxn | None:
+    def end_txn(self, batch: BatchMetadata, marker: EndTransactionMarker) -> CompletedTxn | None:
         """Learn an appended marker; returns the transaction that it ended, if one was open."""
         state = self._get_or_create(batch.producer_id)
         state.enter_epoch(batch.producer_epoch)

@@ -45,7 +45,7 @@ from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_append import learn_batch
-from ottla.storage.log.producer_state import BatchFacts, CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.producer_state import BatchMetadata, CorruptSnapshot, ProducerStates, decode_snapshot
 from ottla.storage.log.segment import (
     CURRENT_MAGIC,
     LOG_SUFFIX,
@@ -514,7 +514,7 @@ def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch 
 def _learn(producers: ProducerStates, segment: Segment | None, batch: RecordBatch) -> None:
     if not batch.has_producer_id:
         return
-    facts = BatchFacts(
+    facts = BatchMetadata(
         batch.producer_id,
         batch.producer_epoch,
         batch.base_sequence,

@@ -25,7 +25,7 @@ from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, CorruptIndex, OffsetIndex, TimeIndex, is_relative_offset
-from ottla.storage.log.producer_state import BatchFacts
+from ottla.storage.log.producer_state import BatchMetadata
 from ottla.storage.log.txn_index import TransactionIndex
 
 LOG_SUFFIX: Final = ".log"
@@ -216,7 +216,7 @@ class Segment:
         self.file.get().append(batch)
         self.note_batch(len(batch), last_offset, max_timestamp_ms)
 
-    def append_all(self, batches: list[memoryview | bytearray], facts: list[BatchFacts]) -> None:
+    def append_all(self, batches: list[memoryview | bytearray], facts: list[BatchMetadata]) -> None:
         """Write several batches at the end at once, of each of which there is a fact.
 
         Raises `OSError`; then none is noted. A log looks beforehand whether there is room for all of them.

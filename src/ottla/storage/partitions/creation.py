@@ -17,7 +17,7 @@ from ottla.storage.partitions.registry import Places
 
 AT_ONCE: Final = 32
 """So many are made before whoever asked for them is answered."""
-TURN_SECONDS: Final = 0.01
+SLICE_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class Making:
 
     def _next_turn(self) -> None:
         """Make what one turn has time for."""
-        ends = self._host.clock.monotonic() + TURN_SECONDS
+        ends = self._host.clock.monotonic() + SLICE_SECONDS
         try:
             while self._waiting and self._host.clock.monotonic() < ends:
                 partition = next(iter(self._waiting))

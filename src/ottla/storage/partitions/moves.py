@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import FutureLogFacts
+from ottla.engine import FutureLogInfo
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TopicId, TopicPartition
 from ottla.random_ids import random_uuid
@@ -145,10 +145,10 @@ class LogMoves:
         move = self._moves.get(partition)
         return None if move is None else move.destination
 
-    def futures_in(self, directory: LogDirectory) -> list[FutureLogFacts]:
+    def futures_in(self, directory: LogDirectory) -> list[FutureLogInfo]:
         """Return what there is of copies in a directory."""
         return [
-            FutureLogFacts(move.partition, move.future.size_bytes, 0 if move.is_switched else move.future.lag(move.log))
+            FutureLogInfo(move.partition, move.future.size_bytes, 0 if move.is_switched else move.future.lag(move.log))
             for move in self._moves.values()
             if move.destination is directory
         ]

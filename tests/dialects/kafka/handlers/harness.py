@@ -10,7 +10,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.membership import LocalMembership
 from ottla.broker.metadata.registration import format_records
 from ottla.clock import Timers
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.dialects.session import Peer
 from ottla.protocol.schema import Message
 from ottla.storage.state_store import LocalStateStore
@@ -56,7 +56,7 @@ class Bench:
     def ask(self, module: Any, request: Message, version: int) -> Any:
         """Return the response of a handler's module; what waits for the disk gets it."""
         answer = self.begin(module.handle(request, self.context(version)))
-        if isinstance(answer, LaterAnswer):
+        if isinstance(answer, DeferredResponse):
             self.store.tickets[-1].settle()
             return answer.response if answer.steps is None else self.begin(answer.steps)
         return answer

@@ -24,7 +24,7 @@ from ottla.dialects.kafka.handlers import (
     sync_group,
 )
 from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_AT_ONCE
-from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, Settled
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, Settled
 from ottla.errors import NotCoordinator
 from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -84,7 +84,7 @@ def joining(**said: str) -> JoinGroupRequest:
 def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench) -> None:
     request = FindCoordinatorRequest(key_type=0, coordinator_keys=["g"])
     answer = bench.begin(find_coordinator.handle(request, bench.context(4)))
-    assert isinstance(answer, LaterAnswer)
+    assert isinstance(answer, DeferredResponse)
     assert answer.response is None
     bench.store.tickets[-1].settle()
     assert bench.broker.groups.is_ready
@@ -97,7 +97,7 @@ def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench
         "segment.bytes": "104857600",
     }
     again = bench.begin(find_coordinator.handle(FindCoordinatorRequest(key_type=0, key="h"), bench.context(0)))
-    assert not isinstance(again, LaterAnswer)
+    assert not isinstance(again, DeferredResponse)
     assert (again.error_code, again.node_id, again.host, again.port) == (0, 1, "localhost", 9092)
 
 
@@ -168,7 +168,7 @@ def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: B
     coordinate(bench)
     request = committing(*([0] * OFFSETS_AT_ONCE), *([2] * 10), *([1] * OFFSETS_AT_ONCE), offset=7)
     answer, yields = finish(offset_commit.handle(request, bench.context(9)))
-    assert yields > 2 * OFFSETS_AT_ONCE / ROWS_A_STEP
+    assert yields > 2 * OFFSETS_AT_ONCE / ITEMS_PER_STEP
     assert codes_of(answer) == [0] * OFFSETS_AT_ONCE + [3] * 10 + [0] * OFFSETS_AT_ONCE
 
     steps = offset_commit.handle(committing(*([0] * OFFSETS_AT_ONCE), *([1] * 5), offset=9), bench.context(9))
@@ -180,7 +180,7 @@ def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: B
 
 
 def codes_of(answer: Settled) -> list[int]:
-    response = answer.response if isinstance(answer, LaterAnswer) else answer
+    response = answer.response if isinstance(answer, DeferredResponse) else answer
     assert isinstance(response, OffsetCommitResponse)
     return [row.error_code for row in response.topics[0].partitions]
 

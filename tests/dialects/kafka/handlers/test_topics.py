@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ottla.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
-from ottla.dialects.kafka.responses import LaterAnswer
+from ottla.dialects.kafka.responses import DeferredResponse
 from ottla.errors import KafkaStorageError
 from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from ottla.protocol.messages.create_topics import (
@@ -40,7 +40,7 @@ def bench(tmp_path: Path) -> Bench:
 
 def test_a_creation_is_answered_when_it_is_durable(bench: Bench) -> None:
     answer = bench.begin(create_topics.handle(creation("t"), bench.context(7)))
-    assert isinstance(answer, LaterAnswer)
+    assert isinstance(answer, DeferredResponse)
     assert bench.broker.find_topic("t") is not None, "it is there at once"
     assert answer.response is None
     bench.store.tickets[-1].settle()
@@ -49,7 +49,7 @@ def test_a_creation_is_answered_when_it_is_durable(bench: Bench) -> None:
 
 def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench: Bench) -> None:
     answer = bench.begin(create_topics.handle(creation("t", "u"), bench.context(7)))
-    assert isinstance(answer, LaterAnswer)
+    assert isinstance(answer, DeferredResponse)
     bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
     response: Any = answer.response
     assert [row.error_code for row in response.topics] == [STORAGE_ERROR, STORAGE_ERROR]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaAnswer
+from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_client_quotas import (
     AlterClientQuotasRequest,
@@ -15,7 +15,7 @@ from ottla.protocol.messages.alter_client_quotas import (
 )
 
 
-def handle(request: AlterClientQuotasRequest, context: RequestContext) -> AlterClientQuotasResponse | LaterAnswer:
+def handle(request: AlterClientQuotasRequest, context: RequestContext) -> AlterClientQuotasResponse | DeferredResponse:
     alterations = [_alteration(entry) for entry in request.entries]
 
     def refuse(error: KafkaError) -> AlterClientQuotasResponse:
@@ -33,7 +33,7 @@ def _alteration(entry: AlterClientQuotasRequestEntryData) -> QuotaAlteration:
     return QuotaAlteration(entity, [(op.key, None if op.remove else op.value) for op in entry.ops])
 
 
-def _response(outcomes: QuotaAnswer) -> AlterClientQuotasResponse:
+def _response(outcomes: QuotaResults) -> AlterClientQuotasResponse:
     response = AlterClientQuotasResponse()
     for entity, error in outcomes:
         response.entries.append(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.config.alter import Operation
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_configs import (
     AlterConfigsRequest,
@@ -16,7 +16,7 @@ from ottla.protocol.messages.alter_configs import (
 )
 
 
-def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfigsResponse | LaterAnswer:
+def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfigsResponse | DeferredResponse:
     alterations = [
         ConfigAlteration(
             resource.resource_type,

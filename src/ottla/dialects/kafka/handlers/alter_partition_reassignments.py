@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ottla.broker.metadata.reassign_partitions import Reassignment
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -18,7 +18,7 @@ from ottla.protocol.messages.alter_partition_reassignments import (
 
 def handle(
     request: AlterPartitionReassignmentsRequest, context: RequestContext
-) -> AlterPartitionReassignmentsResponse | LaterAnswer:
+) -> AlterPartitionReassignmentsResponse | DeferredResponse:
     if not request.topics:
         response = _response(request, ())
         response.error_message = ""

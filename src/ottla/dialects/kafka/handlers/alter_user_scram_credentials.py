@@ -6,10 +6,10 @@ from ottla.broker.metadata.alter_scram_users import (
     CredentialAlteration,
     CredentialDeletion,
     CredentialUpsertion,
-    ScramAnswer,
+    ScramResults,
 )
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -20,7 +20,7 @@ from ottla.protocol.messages.alter_user_scram_credentials import (
 
 def handle(
     request: AlterUserScramCredentialsRequest, context: RequestContext
-) -> AlterUserScramCredentialsResponse | LaterAnswer:
+) -> AlterUserScramCredentialsResponse | DeferredResponse:
     alterations = _alterations(request)
 
     def refuse(error: KafkaError) -> AlterUserScramCredentialsResponse:
@@ -42,7 +42,7 @@ def _alterations(request: AlterUserScramCredentialsRequest) -> list[CredentialAl
     return [*deletions, *upsertions]
 
 
-def _response(outcomes: ScramAnswer) -> AlterUserScramCredentialsResponse:
+def _response(outcomes: ScramResults) -> AlterUserScramCredentialsResponse:
     response = AlterUserScramCredentialsResponse()
     for name, error in outcomes.items():
         response.results.append(

@@ -11,7 +11,7 @@ from typing import Final
 from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
-from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidGroupId, KafkaError
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
@@ -27,7 +27,7 @@ CONSUMER: Final = 1
 
 
 def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> Steps[ConsumerGroupDescribeResponse]:
-    rows = yield from rows_in_steps(request.group_ids, lambda group_id: _row(group_id, context))
+    rows = yield from map_in_steps(request.group_ids, lambda group_id: _row(group_id, context))
     if request.include_authorized_operations:
         for row in rows:
             if not row.error_code:

@@ -12,7 +12,7 @@ from ottla.broker.groups.assignors import Assignment as Partitions
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.dialects.kafka.handlers.group_rows import client_host, complete_once
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError, NotCoordinator
 from ottla.protocol.messages.consumer_group_heartbeat import (
     Assignment,
@@ -25,8 +25,8 @@ OWN_IDS_FROM_VERSION: Final = 1
 UNCHANGED: Final = -1
 
 
-def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> LaterAnswer:
-    later = LaterAnswer()
+def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> DeferredResponse:
+    later = DeferredResponse()
     later.hurry = lambda: later.complete(_response(NotCoordinator()))
     context.broker.groups.consumer_heartbeat(
         _heartbeat(request, context), lambda outcome: complete_once(later, _response(outcome))

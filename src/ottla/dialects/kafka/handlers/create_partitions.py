@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
@@ -17,7 +17,7 @@ from ottla.protocol.messages.create_partitions import (
 )
 
 
-def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse | LaterAnswer:
+def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse | DeferredResponse:
     names = Counter(topic.name for topic in request.topics)
     if request.timeout_ms <= 0 and 1 in names.values():  # Kafka looks at it only where something is left to be done
         return _response(dict.fromkeys(names, RequestTimedOut()))

@@ -15,7 +15,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import METADATA_TOPIC
 from ottla.protocol.messages.create_topics import (
@@ -35,11 +35,11 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
         return _refusal(request, RequestTimedOut())
     metadata = context.broker.metadata
     try:
-        topics = yield from rows_in_steps(request.topics, _new_topic)
+        topics = yield from map_in_steps(request.topics, _new_topic)
         committed = yield from metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
     except KafkaError as error:
         return _refusal(request, error)
-    rows = yield from rows_in_steps(committed.answer.items(), partial(_row, context))
+    rows = yield from map_in_steps(committed.answer.items(), partial(_row, context))
     response = CreateTopicsResponse(topics=rows)
     return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 
 
 def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settled]:
-    later = LaterAnswer()
+    later = DeferredResponse()
     waiting = dict.fromkeys(request.groups_names)
     results: list[DeletableGroupResult] = []
 
@@ -24,7 +24,7 @@ def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settl
         later.complete(DeleteGroupsResponse())
     for number, group_id in enumerate(waiting, 1):
         context.broker.groups.delete_group(group_id, partial(take, group_id))
-        if number % ROWS_A_STEP == 0:
+        if number % ITEMS_PER_STEP == 0:
             yield
     return later
 

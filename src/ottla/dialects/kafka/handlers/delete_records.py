@@ -10,7 +10,7 @@ from functools import partial
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET
 from ottla.protocol.messages.delete_records import (
@@ -29,9 +29,9 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
             asked.setdefault(topic.name, {})[partition.partition_index] = partition
     topics = []
     for name, partitions in asked.items():
-        rows = yield from rows_in_steps(partitions.values(), partial(_row, context, name))
+        rows = yield from map_in_steps(partitions.values(), partial(_row, context, name))
         topics.append(DeleteRecordsTopicResult(name=name, partitions=rows))
-        if len(topics) % ROWS_A_STEP == 0:
+        if len(topics) % ITEMS_PER_STEP == 0:
             yield
     return DeleteRecordsResponse(topics=topics)
 

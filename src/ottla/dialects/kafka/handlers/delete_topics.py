@@ -8,7 +8,7 @@ from typing import Final
 from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, reference_error
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, RequestTimedOut, TopicDeletionDisabled
 from ottla.model import TopicId
 from ottla.protocol.messages.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse
@@ -27,14 +27,14 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
         committed = yield from context.broker.metadata.delete_topics_in_steps(references)
     except KafkaError as failure:
         return _refused(references, failure)
-    response = DeleteTopicsResponse(responses=(yield from rows_in_steps(committed.answer, _row)))
+    response = DeleteTopicsResponse(responses=(yield from map_in_steps(committed.answer, _row)))
     return when_durable(committed.ticket, response, lambda error: _refused(references, error))
 
 
 def _references(request: DeleteTopicsRequest, context: RequestContext) -> Steps[list[TopicReference]]:
     if context.api_version >= TOPIC_IDS_FROM_VERSION:
-        return rows_in_steps(request.topics, lambda topic: TopicReference(topic.name, TopicId(topic.topic_id)))
-    return rows_in_steps(request.topic_names, TopicReference)
+        return map_in_steps(request.topics, lambda topic: TopicReference(topic.name, TopicId(topic.topic_id)))
+    return map_in_steps(request.topic_names, TopicReference)
 
 
 def _refusal(

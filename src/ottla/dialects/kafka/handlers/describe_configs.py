@@ -25,7 +25,7 @@ from ottla.config.describe import (
 )
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import Scope
-from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
@@ -49,7 +49,7 @@ def handle(request: DescribeConfigsRequest, context: RequestContext) -> Steps[De
     if unknown is not None:
         error = InvalidRequest(f"Resources of type {unknown} have no settings.")
         return DescribeConfigsResponse(results=[_refused(asked, error) for asked in request.resources])
-    results = yield from rows_in_steps(request.resources, lambda resource: _result(resource, request, context.broker))
+    results = yield from map_in_steps(request.resources, lambda resource: _result(resource, request, context.broker))
     return DescribeConfigsResponse(results=results)
 
 

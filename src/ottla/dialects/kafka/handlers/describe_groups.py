@@ -10,7 +10,7 @@ from typing import Final
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicState
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
-from ottla.dialects.kafka.responses import RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.protocol.messages.describe_groups import (
     DescribedGroup,
@@ -23,7 +23,7 @@ NOT_FOUND_FROM_VERSION: Final = 6
 
 
 def handle(request: DescribeGroupsRequest, context: RequestContext) -> Steps[DescribeGroupsResponse]:
-    rows = yield from rows_in_steps(request.groups, lambda group_id: _row(group_id, context))
+    rows = yield from map_in_steps(request.groups, lambda group_id: _row(group_id, context))
     if request.include_authorized_operations:
         for row in rows:
             if not row.error_code:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from ottla.broker.admin.administration import Administration
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.engine import LogDirectoryFacts
+from ottla.engine import LogDirectoryInfo
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.messages.describe_log_dirs import (
@@ -32,7 +32,7 @@ def handle(request: DescribeLogDirsRequest, context: RequestContext) -> Describe
 
 
 def _result(
-    directory: LogDirectoryFacts, wanted: set[TopicPartition] | None, administration: Administration
+    directory: LogDirectoryInfo, wanted: set[TopicPartition] | None, administration: Administration
 ) -> DescribeLogDirsResult:
     result = DescribeLogDirsResult(
         log_dir=directory.path,

@@ -7,7 +7,7 @@ from functools import partial
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.engine import ActiveProducer
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_producers import (
@@ -24,7 +24,7 @@ def handle(request: DescribeProducersRequest, context: RequestContext) -> Steps[
     topics = []
     for asked in request.topics:
         topics.append((yield from _topic(asked, context)))
-        if len(topics) % ROWS_A_STEP == 0:
+        if len(topics) % ITEMS_PER_STEP == 0:
             yield
     return DescribeProducersResponse(topics=topics)
 
@@ -40,7 +40,7 @@ def _topic(asked: TopicRequest, context: RequestContext) -> Steps[TopicResponse]
         row = partial(_refused, error)
     else:
         row = partial(_partition, asked.name, context)
-    rows = yield from rows_in_steps(asked.partition_indexes, row)
+    rows = yield from map_in_steps(asked.partition_indexes, row)
     return TopicResponse(name=asked.name, partitions=rows)
 
 

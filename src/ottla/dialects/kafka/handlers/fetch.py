@@ -17,7 +17,7 @@ from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
 from ottla.errors import (
     FencedLeaderEpoch,
     InvalidFetchSessionEpoch,
@@ -119,7 +119,7 @@ def _after_wait(plan: FetchPlan, answer: _Answer, broker: Broker) -> Steps[Settl
     return (yield from answer.response_in_steps(reads))
 
 
-def _wait(answer: _Answer, waiting: Waiting[TopicPartition]) -> LaterAnswer:
+def _wait(answer: _Answer, waiting: Waiting[TopicPartition]) -> DeferredResponse:
     answer.later.cancel = waiting.cancel
     answer.later.hurry = waiting.finish_now
     return answer.later
@@ -135,7 +135,7 @@ class _Answer:
         self._api_version = api_version
         self._rows = list(context.entries.items())  # a session's may change while we wait
         self._topic_key: TopicId | str | None = None  # of the last topic in the response
-        self.later = LaterAnswer()
+        self.later = DeferredResponse()
 
     def complete(self, reads: list[PartitionRead]) -> None:
         self.later.complete(self.response(reads))
@@ -155,7 +155,7 @@ class _Answer:
         response = new_fetch_response(session_id=self._context.session_id)
         for number, ((key, entry), read) in enumerate(self._in_order(reads), 1):
             self._add(response, key, entry, read)
-            if number % ROWS_A_STEP == 0:
+            if number % ITEMS_PER_STEP == 0:
                 yield
         return response
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import RequestContext, Settled, rows_in_steps
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.engine import BrokerEndpoint
 from ottla.errors import CoordinatorNotAvailable, InvalidRequest, KafkaError
 from ottla.model import parse_uuid
@@ -41,7 +41,7 @@ def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Se
     if context.api_version < BATCHES_FROM_VERSION:
         found = _find(request.key_type, request.key, context)
         return when_durable(ticket, _only(found), lambda error: _only(_Found(NOBODY, error)))
-    rows = yield from rows_in_steps(
+    rows = yield from map_in_steps(
         request.coordinator_keys, lambda key: _row(request.key_type, key, _find(request.key_type, key, context))
     )
     return when_durable(ticket, FindCoordinatorResponse(coordinators=rows), partial(_refused, request))

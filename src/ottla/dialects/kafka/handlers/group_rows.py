@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.schema import Message
 
@@ -16,7 +16,7 @@ def code_of(error: KafkaError | None) -> int:
     return 0 if error is None else error.code
 
 
-def complete_once(later: LaterAnswer, response: Message) -> None:
+def complete_once(later: DeferredResponse, response: Message) -> None:
     """Answer unless that was done: a server that stops answers before the group does."""
     if not later.is_complete:
         later.complete(response)

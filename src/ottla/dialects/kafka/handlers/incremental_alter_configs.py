@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.incremental_alter_configs import (
     AlterConfigsResourceResponse,
@@ -17,7 +17,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
 
 def handle(
     request: IncrementalAlterConfigsRequest, context: RequestContext
-) -> IncrementalAlterConfigsResponse | LaterAnswer:
+) -> IncrementalAlterConfigsResponse | DeferredResponse:
     alterations = [
         ConfigAlteration(
             resource.resource_type,

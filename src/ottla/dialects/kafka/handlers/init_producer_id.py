@@ -7,13 +7,13 @@ not count then. A transactional id is checked as Kafka checks it, and then has n
 from __future__ import annotations
 
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import CoordinatorNotAvailable, InvalidRequest, InvalidTransactionTimeout, KafkaError
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
 
-def handle(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse | LaterAnswer:
+def handle(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse | DeferredResponse:
     try:
         _check_request(request, context)
         committed = context.broker.metadata.next_producer_id()

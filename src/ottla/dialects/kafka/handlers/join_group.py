@@ -6,7 +6,7 @@ from typing import Final
 
 from ottla.broker.groups.classic.requests import AssignmentProtocol, JoinOutcome, JoinRequest
 from ottla.dialects.kafka.handlers.group_rows import client_host, code_of, complete_once
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import NotCoordinator
 from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember
 
@@ -16,9 +16,9 @@ NULL_PROTOCOL_FROM_VERSION: Final = 7
 SKIP_ASSIGNMENT_FROM_VERSION: Final = 9
 
 
-def handle(request: JoinGroupRequest, context: RequestContext) -> LaterAnswer:
+def handle(request: JoinGroupRequest, context: RequestContext) -> DeferredResponse:
     version = context.api_version
-    later = LaterAnswer()
+    later = DeferredResponse()
     later.hurry = lambda: later.complete(
         _response(JoinOutcome(member_id=request.member_id, error=NotCoordinator()), version)
     )

@@ -6,19 +6,19 @@ from typing import Final
 
 from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 
 SEVERAL_MEMBERS_FROM_VERSION: Final = 3
 
 
-def handle(request: LeaveGroupRequest, context: RequestContext) -> LaterAnswer | LeaveGroupResponse:
+def handle(request: LeaveGroupRequest, context: RequestContext) -> DeferredResponse | LeaveGroupResponse:
     is_one = context.api_version < SEVERAL_MEMBERS_FROM_VERSION
     leaving = [LeavingMember(member.member_id, member.group_instance_id) for member in request.members]
     if is_one:
         leaving = [LeavingMember(request.member_id, None)]
-    later = LaterAnswer()
+    later = DeferredResponse()
     try:
         context.broker.groups.leave(
             request.group_id, leaving, lambda outcomes: later.complete(_response(outcomes, is_one=is_one))

@@ -11,7 +11,7 @@ from typing import Final
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import InvalidRequest, KafkaError, UnsupportedVersion
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
@@ -59,7 +59,7 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
             else:
                 rows[asked.partition_index] = _row(context, topic.name, asked, isolation)
             count += 1
-            if count % ROWS_A_STEP == 0:
+            if count % ITEMS_PER_STEP == 0:
                 yield
     return ListOffsetsResponse(
         topics=[

@@ -18,7 +18,7 @@ from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorized_operations import CLUSTER_OPERATIONS, TOPIC_OPERATIONS
-from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID, TopicId
 from ottla.protocol.messages.metadata import (
@@ -88,7 +88,7 @@ def _in_steps(rows: Iterable[MetadataResponseTopic]) -> Steps[list[MetadataRespo
     for row in rows:
         found.append(row)
         count += 1 + len(row.partitions)
-        if count >= ROWS_A_STEP:
+        if count >= ITEMS_PER_STEP:
             count = 0
             yield
     return found

@@ -16,7 +16,7 @@ from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled, rows_in_steps
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled, map_in_steps
 from ottla.errors import (
     KafkaError,
     UnknownTopicId,
@@ -78,7 +78,7 @@ class _Commit:
         self._context = context
         self._rows: list[OffsetCommitResponsePartition] = []  # those of `offsets`
         self._left = 0
-        self._later: LaterAnswer | None = None
+        self._later: DeferredResponse | None = None
         self._response: OffsetCommitResponse | None = None
         self.offsets: list[OffsetToCommit] = []
 
@@ -89,7 +89,7 @@ class _Commit:
             topic, unknown = broker.find_topic_by_id(asked.topic_id), UnknownTopicId.code
         else:
             topic, unknown = broker.find_topic(asked.name), UnknownTopicOrPartition.code
-        rows = yield from rows_in_steps(asked.partitions, partial(self._add, topic, unknown))
+        rows = yield from map_in_steps(asked.partitions, partial(self._add, topic, unknown))
         return OffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=rows)
 
     def _add(
@@ -119,7 +119,7 @@ class _Commit:
         if not self._left:
             return response
         self._response = response
-        self._later = LaterAnswer()
+        self._later = DeferredResponse()
         return self._later
 
 

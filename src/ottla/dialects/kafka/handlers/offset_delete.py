@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_delete import (
@@ -15,7 +15,7 @@ from ottla.protocol.messages.offset_delete import (
 )
 
 
-def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse | LaterAnswer:
+def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse | DeferredResponse:
     response = OffsetDeleteResponse(topics=[_topic(topic) for topic in request.topics])
     known: list[TopicPartition] = []
     rows: list[OffsetDeleteResponsePartition] = []
@@ -27,7 +27,7 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
             else:
                 known.append(TopicPartition(topic.name, row.partition_index))
                 rows.append(row)
-    later = LaterAnswer()
+    later = DeferredResponse()
 
     def reply(outcomes: list[KafkaError | None]) -> None:
         for row, outcome in zip(rows, outcomes, strict=True):

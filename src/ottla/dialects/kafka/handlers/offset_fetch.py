@@ -15,7 +15,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import ROWS_A_STEP, LaterAnswer, RequestContext, Settled, rows_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled, map_in_steps
 from ottla.errors import KafkaError, UnknownTopicId, UnstableOffsetCommit
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_fetch import (
@@ -50,7 +50,7 @@ class _Fetch:
         self._broker: Broker = context.broker
         self._version = context.api_version
         self._require_stable = request.require_stable
-        self.later = LaterAnswer()
+        self.later = DeferredResponse()
         groups = request.groups if self._version >= SEVERAL_GROUPS_FROM_VERSION else [_only_group(request)]
         self._asked = groups
         self._answers = [OffsetFetchResponseGroup(group_id=group.group_id) for group in groups]
@@ -60,7 +60,7 @@ class _Fetch:
         """Find all offsets."""
         for number, (asked, answer) in enumerate(zip(self._asked, self._answers, strict=True), 1):
             yield from self._answer(asked, answer)
-            if number % ROWS_A_STEP == 0:
+            if number % ITEMS_PER_STEP == 0:
                 yield
         self._settle(None, None)
 
@@ -98,7 +98,7 @@ class _Fetch:
         rows = []
         for topic in topics:
             rows.append((yield from self._topic(asked.group_id, topic)))
-            if len(rows) % ROWS_A_STEP == 0:
+            if len(rows) % ITEMS_PER_STEP == 0:
                 yield
         return rows
 
@@ -106,7 +106,7 @@ class _Fetch:
         name: str | None = asked.name
         if self._version >= TOPIC_IDS_FROM_VERSION:
             name = self._broker.topic_name(asked.topic_id)
-        rows = yield from rows_in_steps(
+        rows = yield from map_in_steps(
             asked.partition_indexes,
             partial(_unknown_row, UnknownTopicId.code) if name is None else partial(self._partition, group_id, name),
         )
@@ -123,7 +123,7 @@ class _Fetch:
                     name=name,
                     topic_id=bytes(16) if topic is None else topic.topic_id,
                     partitions=(
-                        yield from rows_in_steps(list(partitions), partial(self._partition, asked.group_id, name))
+                        yield from map_in_steps(list(partitions), partial(self._partition, asked.group_id, name))
                     ),
                 )
             )
@@ -167,7 +167,7 @@ def _refused_topics(
 ) -> Steps[list[OffsetFetchResponseTopics]]:
     topics = []
     for topic in asked:
-        rows = yield from rows_in_steps(topic.partition_indexes, partial(_unknown_row, error_code))
+        rows = yield from map_in_steps(topic.partition_indexes, partial(_unknown_row, error_code))
         topics.append(OffsetFetchResponseTopics(name=topic.name, partitions=rows))
     return topics
 
@@ -175,7 +175,7 @@ def _refused_topics(
 def _old_response(answer: OffsetFetchResponseGroup) -> Steps[OffsetFetchResponse]:
     topics = []
     for topic in answer.topics:
-        rows = yield from rows_in_steps(topic.partitions, _old_row)
+        rows = yield from map_in_steps(topic.partitions, _old_row)
         topics.append(OffsetFetchResponseTopic(name=topic.name, partitions=rows))
     return OffsetFetchResponse(error_code=answer.error_code, topics=topics)
 

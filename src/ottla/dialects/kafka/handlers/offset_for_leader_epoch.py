@@ -6,7 +6,7 @@ from functools import partial
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.responses import ROWS_A_STEP, RequestContext, rows_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import KafkaError
 from ottla.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
@@ -20,9 +20,9 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 def handle(request: OffsetForLeaderEpochRequest, context: RequestContext) -> Steps[OffsetForLeaderEpochResponse]:
     topics = []
     for topic in request.topics:
-        rows = yield from rows_in_steps(topic.partitions, partial(_row, context, topic.topic))
+        rows = yield from map_in_steps(topic.partitions, partial(_row, context, topic.topic))
         topics.append(OffsetForLeaderTopicResult(topic=topic.topic, partitions=rows))
-        if len(topics) % ROWS_A_STEP == 0:
+        if len(topics) % ITEMS_PER_STEP == 0:
             yield
     return OffsetForLeaderEpochResponse(topics=topics)
 

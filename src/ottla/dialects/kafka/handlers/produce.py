@@ -25,7 +25,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import OnceEach, is_sound
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext, Settled
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.dialects.session import Part
 from ottla.engine import Ticket
 from ottla.errors import (
@@ -213,7 +213,7 @@ def _some_at_once(
             yield topic, topic.partition_data[start : start + LOOKED_AT_ONCE]
 
 
-def answer_usual(reader: FrameReader, context: RequestContext, out: list[Part]) -> tuple[int, bool]:
+def handle_fast_path(reader: FrameReader, context: RequestContext, out: list[Part]) -> tuple[int, bool]:
     """Append what Produce requests of the usual form bring that come next and are for one partition.
 
     Their answers' frames go to `out`. Returns how many they were, and whether the frame behind them, if there is one,
@@ -284,7 +284,7 @@ def _answer_run(
                 ticket = broker.append(partition, several[answered], is_zstd_allowed=is_zstd_allowed)
         except KafkaError:
             break
-        asked.write_answer(answers, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset)
+        asked.write_response(answers, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset)
         answered += 1
     if answered:
         out.append(answers.getvalue())
@@ -399,7 +399,7 @@ class _DurableAnswer:
     __slots__ = ("_response", "_undurable", "_waiting_count", "later")
 
     def __init__(self, response: ProduceResponse, undurable: Sequence[tuple[PartitionProduceResponse, Ticket]]) -> None:
-        self.later = LaterAnswer()
+        self.later = DeferredResponse()
         self._response = response
         self._undurable = undurable
         self._waiting_count = len(undurable)

@@ -9,18 +9,18 @@ from typing import Final
 
 from ottla.broker.groups.classic.requests import SyncOutcome, SyncRequest
 from ottla.dialects.kafka.handlers.group_rows import code_of, complete_once
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import InconsistentGroupProtocol, NotCoordinator
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 PROTOCOL_NEEDED_FROM_VERSION: Final = 5
 
 
-def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse | LaterAnswer:
+def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse | DeferredResponse:
     is_protocol_told = request.protocol_type is not None and request.protocol_name is not None
     if context.api_version >= PROTOCOL_NEEDED_FROM_VERSION and not is_protocol_told:
         return _response(SyncOutcome(error=InconsistentGroupProtocol()))
-    later = LaterAnswer()
+    later = DeferredResponse()
     later.hurry = lambda: later.complete(_response(SyncOutcome(error=NotCoordinator())))
     context.broker.groups.sync(
         SyncRequest(

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest, UnregisterBrokerResponse
 
 
-def handle(request: UnregisterBrokerRequest, context: RequestContext) -> UnregisterBrokerResponse | LaterAnswer:
+def handle(request: UnregisterBrokerRequest, context: RequestContext) -> UnregisterBrokerResponse | DeferredResponse:
     try:
         committed = context.broker.administration.unregister_broker(request.broker_id)
     except KafkaError as error:

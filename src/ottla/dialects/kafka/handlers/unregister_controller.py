@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.unregister_controller import UnregisterControllerRequest, UnregisterControllerResponse
 
 
-def handle(request: UnregisterControllerRequest, context: RequestContext) -> UnregisterControllerResponse | LaterAnswer:
+def handle(
+    request: UnregisterControllerRequest, context: RequestContext
+) -> UnregisterControllerResponse | DeferredResponse:
     try:
         committed = context.broker.administration.unregister_controller(request.controller_id)
     except KafkaError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ottla.broker.metadata.features import KRAFT_VERSION, METADATA_VERSION
 from ottla.broker.metadata.update_features import FeatureUpdate, UpgradeType
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import LaterAnswer, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.update_features import (
     FeatureUpdateKey,
@@ -17,7 +17,7 @@ from ottla.protocol.messages.update_features import (
 UPGRADE_TYPES_FROM_VERSION = 1
 
 
-def handle(request: UpdateFeaturesRequest, context: RequestContext) -> UpdateFeaturesResponse | LaterAnswer:
+def handle(request: UpdateFeaturesRequest, context: RequestContext) -> UpdateFeaturesResponse | DeferredResponse:
     updates = [_update(asked, context.api_version) for asked in request.feature_updates]
     try:
         committed = context.broker.administration.update_features(updates, validate_only=request.validate_only)
