@@ -1,1 +1,1 @@
-"""What a broker knows and decides, in the domain's words: no versions, no wire codes, no sockets."""
+"""The broker's state and decisions, independent of API versions, message classes and sockets."""

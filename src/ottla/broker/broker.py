@@ -1,8 +1,7 @@
-"""`Broker`: the only door that dialects use, in the domain's words. No versions, no wire codes.
+"""`Broker`: the entry point for every wire protocol. It knows no API versions or message classes.
 
-Owns what a broker knows at run time: which topics there are and their partitions, who waits for what, fetch sessions.
-It decides little itself: metadata decides about topics, `Partition` about appends and reads, `FetchReader` about
-waiting. All of it runs on one event loop and nothing here blocks or awaits.
+It owns the runtime state: topics and their partitions, waiting fetches and fetch sessions. Decisions are delegated to
+the metadata controller, `Partition` and `FetchReader`. Everything runs on one event loop and never blocks or awaits.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _log = logging.getLogger(__name__)
 
 
 class Topic:
-    """A topic as it is served: its partitions by number."""
+    """A topic and its partitions, indexed by partition number."""
 
     __slots__ = ("is_internal", "name", "partitions", "topic_id")
 
@@ -63,7 +62,7 @@ class Topic:
 
 
 class Broker:
-    """What the dialects talk to. `load_topics` makes it ready; `metadata` has what changes topics and settings."""
+    """The operations that request handlers call. Call `load_topics` before use."""
 
     def __init__(
         self,
@@ -76,7 +75,7 @@ class Broker:
         clock: Clock,
         is_read_only: bool = False,
     ) -> None:
-        """With `is_read_only` whatever would change what is stored is refused with `PolicyViolation`."""
+        """With `is_read_only`, every change to stored data is rejected with `PolicyViolation`."""
         self.metadata = metadata
         metadata.is_read_only = is_read_only
         self._is_read_only = is_read_only
@@ -96,7 +95,7 @@ class Broker:
         self._state = state
         self._fetch_max_bytes = self.config.fetch_max_bytes
         self.acknowledges_at_once = not self.config.flushes_before_ack
-        """True when an append is all that acks=all asks for (ottla.flush.policy=os)."""
+        """True if acks=all does not wait for a flush (ottla.flush.policy=os)."""
         self._topics: dict[str, Topic] = {}
         self._topics_by_id: dict[TopicId, Topic] = {}
         self._purgatory: Purgatory[TopicPartition] = Purgatory(timers)
@@ -105,11 +104,11 @@ class Broker:
         log.on_moved(self._note_moved)
         metadata.listen(self)
 
-    # -- rooms that are opened when they are first entered: importing them is a large part of a start ---------------
+    # -- components created on first use, to keep their imports out of startup --
 
     @property
     def groups(self) -> GroupCoordinator:
-        """Groups of consumers and what they have committed."""
+        """The coordinator of consumer groups and their committed offsets."""
         if self._groups is None:
             from uuid import uuid4
 
@@ -127,7 +126,7 @@ class Broker:
 
     @property
     def administration(self) -> Administration:
-        """What administrators ask for besides topics and settings."""
+        """Administrative operations other than those on topics and configurations."""
         if self._administration is None:
             from ottla.broker.admin.administration import Administration
 
@@ -136,23 +135,23 @@ class Broker:
 
     @property
     def telemetry(self) -> Telemetry:
-        """What clients push of their own metrics."""
+        """The receiver of client telemetry."""
         if self._telemetry is None:
             from ottla.broker.admin.telemetry import Telemetry
 
             self._telemetry = Telemetry(self.clock, random_uuid)
         return self._telemetry
 
-    # -- who we are -----------------------------------------------------------------------------------------------
+    # -- identity --
 
     @property
     def config(self) -> BrokerConfig:
-        """This broker's settings as of now, with what was changed at run time."""
+        """The current broker configuration, including dynamic changes."""
         return self.metadata.settings.values
 
     @property
     def image(self) -> MetadataView:
-        """The cluster's metadata as of the last change; live."""
+        """A live view of the cluster metadata."""
         return self.metadata.view
 
     @property
@@ -170,7 +169,7 @@ class Broker:
 
     @property
     def features_epoch(self) -> int:
-        """A number that never falls while features change."""
+        """The epoch of the finalized features; it never decreases."""
         return self.metadata.features_epoch
 
     @property
@@ -182,9 +181,9 @@ class Broker:
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
     ) -> Committed[AlterConfigsResults]:
-        """Change levels of loggers, here and now, and all other settings, in the metadata.
+        """Change logger levels in memory and all other configurations in the metadata log.
 
-        The answer has one entry per alteration, in their order: None where it was done. Raises `KafkaStorageError`.
+        The result has one entry per alteration, in order, and None means success. Raises `KafkaStorageError`.
         """
         from ottla.broker.admin.loggers import alter_logger_resources
 
@@ -206,7 +205,7 @@ class Broker:
         return self._topics_by_id.get(TopicId(topic_id))
 
     def topic_name(self, topic_id: bytes) -> str | None:
-        """The name of the topic that has this id now."""
+        """Return the name of the topic with this id, or None."""
         topic = self._topics_by_id.get(TopicId(topic_id))
         return None if topic is None else topic.name
 
@@ -218,17 +217,17 @@ class Broker:
         return found.partition(number)
 
     def load_topics(self) -> None:
-        """Make the partitions of every topic that the metadata has. Logs are opened when they are first used."""
+        """Create the partitions of every topic in the metadata. Logs are opened on first use."""
         stored = set(self._log.partitions())
         for image in self.image.topics():
-            self._add_topic(image, stored)
+            self._add_topic(image)
         known = {partition.topic_partition for topic in self._topics.values() for partition in topic.partitions}
         for stray in sorted(stored - known):
             if not stray.topic.startswith("__cluster_metadata"):
-                _log.warning("a log belongs to no topic and is left alone", extra={"partition": str(stray)})
+                _log.warning("ignoring a log that belongs to no topic", extra={"partition": str(stray)})
 
     def load_groups(self) -> None:
-        """Replay the groups and offsets that are stored."""
+        """Replay the stored groups and offsets."""
         topic = self._topics.get(OFFSETS_TOPIC)
         if topic is not None:
             self.groups.open(len(topic.partitions))
@@ -236,14 +235,14 @@ class Broker:
     def on_topics_changed(
         self, created: Sequence[TopicImage], deleted: Sequence[TopicImage], reconfigured: Sequence[TopicImage]
     ) -> None:
-        """Follow the metadata (`metadata.controller.TopicsListener`)."""
+        """Apply a metadata change (`metadata.controller.TopicsListener`)."""
         for image in deleted:
             self._remove_topic(image)
         for image in created:
-            self._add_topic(image, frozenset())
+            self._add_topic(image)
         if self._groups is not None and (created or deleted):
             self._groups.on_topics_changed(are_new=bool(created))
-        self._tell_groups([image.name for image in deleted])
+        self._notify_groups([image.name for image in deleted])
         for image in reconfigured:
             topic = self._topics.get(image.name)
             if topic is not None:
@@ -253,11 +252,11 @@ class Broker:
                         partition.configure(config)
 
     def log_config(self, image: TopicImage) -> LogConfig:
-        """The settings of a topic: its own, else those of this broker, of all brokers, of the configuration."""
+        """Return a topic's effective configuration: its overrides on top of the broker's defaults."""
         return self.metadata.settings.log_config(image.configs)
 
-    def _add_topic(self, image: TopicImage, stored: set[TopicPartition] | frozenset[TopicPartition]) -> None:
-        """Make a topic's partitions, or those that it gained. `stored` are logs that need not be created."""
+    def _add_topic(self, image: TopicImage) -> None:
+        """Create a topic's partitions, or only the added ones if the topic is known."""
         topic = self._topics.get(image.name)
         if topic is None:
             topic = Topic(image.name, image.topic_id, is_internal=image.name in INTERNAL_TOPICS)
@@ -270,7 +269,7 @@ class Broker:
             try:
                 self._log.create(topic_partition, image.topic_id, config)
             except KafkaStorageError:
-                _log.exception("a log cannot be made", extra={"partition": str(topic_partition)})
+                _log.exception("failed to create a log", extra={"partition": str(topic_partition)})
 
     def _remove_topic(self, image: TopicImage) -> None:
         topic = self._topics_by_id.pop(image.topic_id, None)
@@ -280,23 +279,23 @@ class Broker:
         for partition in topic.partitions:
             try:
                 self._log.delete(partition.topic_partition)
-            except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is gone all the same
-                _log.exception("a log cannot be removed", extra={"partition": str(partition.topic_partition)})
+            except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
+                _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
             self._purgatory.wake(partition.topic_partition)
 
     def _note_moved(self, partition: TopicPartition, directory_id: bytes) -> None:
         try:
             self.metadata.assign_directory(partition, directory_id)
-        except KafkaStorageError:  # it lies where it lies, whatever the metadata says of it
-            _log.exception("a log's directory is not recorded", extra={"partition": str(partition)})
+        except KafkaStorageError:  # the log has moved even if the metadata does not say so
+            _log.exception("failed to record a log's new directory", extra={"partition": str(partition)})
 
     def create_offsets_topic(self) -> Ticket | None:
-        """Make the topic that groups live in where it is not there yet; it lasts once the ticket is durable."""
+        """Create `__consumer_offsets` and return the ticket of its creation, or None if it exists."""
         if OFFSETS_TOPIC in self._topics:
             return None
         return self.metadata.create_internal_topic(OFFSETS_TOPIC).ticket
 
-    def _tell_groups(self, deleted: Sequence[str]) -> None:
+    def _notify_groups(self, deleted: Sequence[str]) -> None:
         if self._groups is not None:
             if OFFSETS_TOPIC in deleted:
                 self._groups.close()
@@ -305,33 +304,33 @@ class Broker:
         self.load_groups()
 
     def check_writable(self) -> None:
-        """Raise `PolicyViolation` where data is only served."""
+        """Raise `PolicyViolation` if the broker is read-only."""
         if self._is_read_only:
             raise refuse_change()
 
     # -- records --------------------------------------------------------------------------------------------------
 
     def append(self, partition: Partition, records: memoryview, *, is_zstd_allowed: bool = True) -> Ticket:
-        """Append one produced batch; whoever wants acks=all waits for the ticket. Raises as `Partition.append`.
+        """Append one produced batch and return the ticket that acks=all waits for. Raises as `Partition.append`.
 
-        `records` is read and stamped in place and not kept.
+        `records` is stamped in place and not retained.
         """
         if not partition.is_epoch_written:
             self._prepare_first_append(partition)
         return partition.append(records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed)
 
     def append_together(
-        self, partition: Partition, several: Sequence[memoryview], *, is_zstd_allowed: bool = True
+        self, partition: Partition, batches: Sequence[memoryview], *, is_zstd_allowed: bool = True
     ) -> Sequence[Ticket]:
-        """Append the first of some produced batches with one write, see `Partition.append_together`."""
+        """Append a prefix of the batches with one write; see `Partition.append_together`."""
         if not partition.is_epoch_written:
             return ()
-        return partition.append_together(several, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed)
+        return partition.append_together(batches, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed)
 
     def _prepare_first_append(self, partition: Partition) -> None:
-        """Record the epoch in which it is written, and make the log if the disk did not let us when it was due.
+        """Persist the leader epoch, and create the log if a disk error prevented that earlier.
 
-        Where nothing is written no epoch ever is, so that this is where every append ends: it raises `PolicyViolation`.
+        A read-only broker never persists an epoch, so all of its appends fail here with `PolicyViolation`.
         """
         self.check_writable()
         topic_partition, topic_id = partition.topic_partition, partition.topic_id
@@ -341,7 +340,7 @@ class Broker:
         partition.is_epoch_written = True
 
     def _lead(self, shard: Shard) -> int:
-        """The leader epoch of a state shard's partition, recorded now if it is not yet."""
+        """Return the leader epoch of a state shard's partition, persisting it first if necessary."""
         partition = self.partition(shard.topic, shard.partition)
         if not partition.is_epoch_written and not self._is_read_only:
             self._prepare_first_append(partition)
@@ -368,7 +367,7 @@ class Broker:
         plan.min_bytes = min(plan.min_bytes, plan.max_bytes)
 
     def delete_records(self, topic: str, number: int, before_offset: int) -> int:
-        """Let a partition's records below an offset go (-1: below the high watermark); returns the log's new start.
+        """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
 
         Raises `InvalidTopicException` for internal topics, and as `partition` and `Partition.delete_records`.
         """
@@ -388,7 +387,7 @@ class Broker:
         *,
         current_leader_epoch: int = -1,
     ) -> TimestampOffset:
-        """Answer ListOffsets for one partition. Raises `UnknownTopicOrPartition` and the leader epoch errors."""
+        """Look up one partition for ListOffsets. Raises `UnknownTopicOrPartition` and the leader epoch errors."""
         partition = self.partition(topic, number)
         partition.check_leader_epoch(current_leader_epoch)
         return partition.offset_for_timestamp(timestamp_ms, isolation)
@@ -396,7 +395,7 @@ class Broker:
     def end_offset_for_epoch(
         self, topic: str, number: int, leader_epoch: int, *, current_leader_epoch: int = -1
     ) -> EpochEndOffset:
-        """Answer OffsetForLeaderEpoch for one partition. Raises as `offset_for_timestamp`."""
+        """Look up one partition for OffsetForLeaderEpoch. Raises as `offset_for_timestamp`."""
         partition = self.partition(topic, number)
         partition.check_leader_epoch(current_leader_epoch)
         return partition.end_offset_for_epoch(leader_epoch)

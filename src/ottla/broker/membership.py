@@ -1,6 +1,6 @@
-"""Who is there, when there is only this broker: it leads every partition and coordinates every group.
+"""Membership of a single broker, which leads every partition and coordinates every group.
 
-What listeners are advertised at is told once they are bound, since a port of 0 is known only then.
+Advertised addresses are set after the listeners are bound, because port 0 is resolved only then.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ottla.model import TopicPartition
 
 
 class LocalMembership:
-    """The `engine.Membership` of a broker on its own."""
+    """The `engine.Membership` of a standalone broker."""
 
     __slots__ = ("_endpoints", "_node_id", "_rack")
 
@@ -26,7 +26,7 @@ class LocalMembership:
         return self._node_id
 
     def advertise(self, listener_name: str, host: str, port: int) -> None:
-        """Show this broker at `host:port` to clients of that listener from now on."""
+        """Advertise this broker as `host:port` to clients of the listener."""
         self._endpoints[listener_name] = BrokerEndpoint(self._node_id, host, port, self._rack)
 
     def leader_for(self, partition: TopicPartition) -> int:

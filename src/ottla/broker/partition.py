@@ -1,7 +1,7 @@
-"""`Partition`: one log with what its leader knows about it.
+"""`Partition`: one log and its leader's state.
 
-Decides which leader epoch a client may speak of, what may be appended and how far a consumer may read. Where the bytes
-are, which offsets they get and whether a producer repeats itself is the engine's business; waiting is `fetching`'s.
+It checks leader epochs, validates batches and limits reads by isolation level. The engine stores the bytes, assigns
+offsets and detects duplicates; `fetch/` handles waiting.
 """
 
 from __future__ import annotations
@@ -40,17 +40,16 @@ from ottla.records.validation import ProduceRules, ValidatedBatch, validate_prod
 NO_OFFSETS = LogOffsets(NO_OFFSET, NO_OFFSET, NO_OFFSET, NO_OFFSET)
 NO_LEADER = -1
 HIGH_WATERMARK = -1
-"""Asks DeleteRecords for everything that consumers can see."""
+"""The DeleteRecords offset that stands for the high watermark."""
 _UNCOMMITTED: Final = IsolationLevel.READ_UNCOMMITTED
 NOT_FOUND = TimestampOffset(NO_TIMESTAMP_MS, NO_OFFSET, NO_LEADER_EPOCH)
 
 
 class PartitionRead:
-    """What a fetch found in one partition: spans to send, or why there are none.
+    """The result of fetching one partition: spans to send, or an error.
 
-    `available_bytes` and `is_behind` are `engine.ReadResult`'s. `aborted_transactions` is None unless the reader asked
-    for committed records only. Whoever has a `PartitionRead` either sends its spans, which releases them, or calls
-    `release`.
+    `available_bytes` and `is_behind` come from `engine.ReadResult`. `aborted_transactions` is None except under
+    read_committed. The owner must send the spans, which releases them, or call `release`.
     """
 
     __slots__ = (
@@ -80,10 +79,10 @@ class PartitionRead:
         """True when there is no such partition."""
         self.leader_id = NO_LEADER
         self.leader_epoch = NO_LEADER_EPOCH
-        """Who leads, for readers who believed something else."""
+        """The current leader, reported with leadership errors."""
 
     def release(self) -> None:
-        """Give leased spans back unsent."""
+        """Release the spans without sending them."""
         for span in self.spans:
             if not isinstance(span, (bytes, memoryview)):
                 span.release()
@@ -91,7 +90,7 @@ class PartitionRead:
 
 
 def unknown_read(error: KafkaError) -> PartitionRead:
-    """What a reader finds where there is nothing to read from."""
+    """Return the result for a partition that cannot be resolved."""
     read = PartitionRead(NO_OFFSETS, error)
     read.is_unknown = True
     read.aborted_transactions = ()
@@ -110,19 +109,19 @@ class Partition:
         self.topic_id = topic_id
         self.leader_epoch = leader_epoch
         self.is_epoch_written = False
-        """False until the metadata log has this epoch for sure: a start raises it in memory only."""
+        """False until the epoch is in the metadata log; startup increments it in memory only."""
         self._log = log
         self.config = config
         self.rules = ProduceRules.from_config(config)
 
     def configure(self, config: LogConfig) -> None:
-        """Use these settings from now on, here and in the log."""
+        """Apply a new topic configuration to the partition and its log."""
         self.config = config
         self.rules = ProduceRules.from_config(config)
         self._log.configure(self.topic_partition, config)
 
     def check_leader_epoch(self, current_leader_epoch: int) -> None:
-        """Raise `FencedLeaderEpoch` or `UnknownLeaderEpoch` where a client believes in another epoch (KIP-320)."""
+        """Raise `FencedLeaderEpoch` or `UnknownLeaderEpoch` if the client's epoch differs (KIP-320)."""
         if current_leader_epoch == NO_LEADER_EPOCH or current_leader_epoch == self.leader_epoch:
             return
         if current_leader_epoch < self.leader_epoch:
@@ -137,9 +136,9 @@ class Partition:
         *,
         is_zstd_allowed: bool = True,
     ) -> Ticket:
-        """Validate one batch and append it. `records` is read and stamped in place and not kept.
+        """Validate and append one batch. `records` is stamped in place and not retained.
 
-        Raises what makes the batch unacceptable; `RecordValidationFailed` where single records are to blame.
+        Raises a `KafkaError` for a rejected batch: `RecordValidationFailed` if individual records are invalid.
         """
         batch = validate_produced(records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed)
         return self._log.begin_append(
@@ -151,15 +150,15 @@ class Partition:
         )
 
     def append_together(
-        self, several: Sequence[memoryview], now_ms: int, *, is_zstd_allowed: bool = True
+        self, batches: Sequence[memoryview], now_ms: int, *, is_zstd_allowed: bool = True
     ) -> Sequence[Ticket]:
-        """Validate batches and append the first ones together; returns the tickets of those that were appended.
+        """Append the longest valid prefix of `batches` that can share one write, and return its tickets.
 
-        None of the others was, and none is when it raises: `append` tells what is wrong, or does what is left. It
-        looks at them anew, so this is not for topics that set the time of appending, which changes a batch for good.
+        Nothing is appended if this raises. Pass the remaining batches to `append`, which validates them again. Do not
+        use this for LogAppendTime topics, whose validation modifies the batch.
         """
         valid: list[ValidatedBatch] = []
-        for records in several:
+        for records in batches:
             try:
                 valid.append(validate_produced(records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed))
             except KafkaError:
@@ -190,13 +189,13 @@ class Partition:
         return read
 
     def find_divergence(self, last_fetched_epoch: int, offset: int) -> EpochEndOffset | None:
-        """Where this log parted from that of a reader who fetched `last_fetched_epoch` last; None when it did not.
+        """Return where this log diverges from the fetcher's, or None if it does not (KIP-595).
 
-        Raises `OffsetOutOfRange` when that cannot be told (KIP-595).
+        Raises `OffsetOutOfRange` if that cannot be determined.
         """
         known = self.end_offset_for_epoch(last_fetched_epoch)
         if known.end_offset == NO_OFFSET or known.leader_epoch == NO_LEADER_EPOCH:
-            raise OffsetOutOfRange(f"{self.topic_partition} does not know where epoch {last_fetched_epoch} ends")
+            raise OffsetOutOfRange(f"no end offset is known for epoch {last_fetched_epoch} of {self.topic_partition}")
         if offset < self.offsets().log_start_offset:
             raise OffsetOutOfRange
         if known.leader_epoch < last_fetched_epoch or known.end_offset < offset:
@@ -204,20 +203,20 @@ class Partition:
         return None
 
     def delete_records(self, before_offset: int) -> int:
-        """Let records below an offset go, below the high watermark for -1; returns the log's new start.
+        """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
 
-        Raises `PolicyViolation` for a topic that is only compacted, `OffsetOutOfRange` above the high watermark.
+        Raises `PolicyViolation` if cleanup.policy is only `compact`, `OffsetOutOfRange` above the high watermark.
         """
         if self.config.cleanup_policy == {"compact"}:
-            raise PolicyViolation("records of a compacted topic are not deleted by offset")
+            raise PolicyViolation("cannot delete records: the topic's cleanup.policy does not include delete")
         if before_offset == HIGH_WATERMARK:
             before_offset = self.offsets().high_watermark
         return self._log.delete_records(self.topic_partition, before_offset)
 
     def offset_for_timestamp(self, timestamp_ms: int, isolation: IsolationLevel | None) -> TimestampOffset:
-        """Answer ListOffsets for a time or a special timestamp of `model`; `NOT_FOUND` when there is no such record.
+        """Return the offset for a time or one of `model`'s special timestamps, or `NOT_FOUND`.
 
-        `isolation` limits what a consumer sees; None is for those who see the whole log.
+        `isolation` limits what a consumer sees; None searches the whole log.
         """
         offsets = self.offsets()
         if isolation is None:
@@ -227,7 +226,7 @@ class Partition:
         if timestamp_ms == LATEST_TIMESTAMP:
             return TimestampOffset(NO_TIMESTAMP_MS, end, self.leader_epoch)
         if timestamp_ms in (LATEST_TIERED_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP):
-            return NOT_FOUND  # no tiers here
+            return NOT_FOUND  # no tiered storage
         found = self._log.offset_for_timestamp(self.topic_partition, timestamp_ms)
         if found is None:
             return NOT_FOUND
@@ -238,10 +237,10 @@ class Partition:
         return found if found.offset < end else NOT_FOUND
 
     def end_offset_for_epoch(self, leader_epoch: int) -> EpochEndOffset:
-        """The largest epoch not above the asked one and where it ends (KIP-279); -1, -1 when there is none.
+        """Return the largest epoch up to `leader_epoch` and its end offset, or (-1, -1) (KIP-279).
 
-        A leader's epoch is written at its first append. Until then it begins and ends where the log ends, which is what
-        Kafka, who writes it at once, answers.
+        The current epoch is persisted at its first append. Until then it starts and ends at the log end offset, which
+        matches the response of Kafka, where it is persisted immediately.
         """
         recorded = self._log.latest_leader_epoch(self.topic_partition)
         if recorded == self.leader_epoch or not NO_LEADER_EPOCH != leader_epoch <= self.leader_epoch:

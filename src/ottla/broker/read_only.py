@@ -1,9 +1,8 @@
-"""What a broker that serves its data read-only says to whoever wants it changed.
+"""The error that a read-only broker returns for changes.
 
-POLICY_VIOLATION is final for every client, where KAFKA_STORAGE_ERROR or NOT_LEADER_OR_FOLLOWER would have them try
-again for ever, and unlike an authorization error it reaches people with these words wherever an answer has room for
-some. What is only about the present is allowed all the same and kept in memory: members of groups, producer ids, levels
-of loggers.
+No client retries POLICY_VIOLATION, unlike KAFKA_STORAGE_ERROR or NOT_LEADER_OR_FOLLOWER, and clients show its message,
+unlike that of an authorization error. Transient state is still accepted and kept in memory: group members, producer ids
+and logger levels.
 """
 
 from __future__ import annotations
@@ -12,5 +11,5 @@ from ottla.errors import PolicyViolation
 
 
 def refuse_change() -> PolicyViolation:
-    """Return the error that is said."""
+    """Return the error for a rejected change."""
     return PolicyViolation("this broker serves its data read-only: nothing is written")

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.runtime.async_fsync import ROOM, AsyncFsync
+from ottla.broker.runtime.async_fsync import QUEUE_DEPTH, AsyncFsync
 from ottla.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
 from ottla.extensions import load_extension
 
@@ -237,9 +237,9 @@ def test_more_than_there_is_room_for_are_left_to_others(files: list[Opened]) -> 
         syncs = AsyncFsync(asyncio.get_running_loop())
         ends = Ends()
         assert syncs.open()
-        assert syncs.begin([(files[0], ends.note(number)) for number in range(ROOM + 5)]) == ROOM
+        assert syncs.begin([(files[0], ends.note(number)) for number in range(QUEUE_DEPTH + 5)]) == QUEUE_DEPTH
         syncs.close()
-        await ends.wait(ROOM)
+        await ends.wait(QUEUE_DEPTH)
 
     asyncio.run(run())
 

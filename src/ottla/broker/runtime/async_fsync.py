@@ -1,10 +1,8 @@
-"""`AsyncFsync`: fsyncs that Linux does by itself, and tells the event loop of through a descriptor (`io_submit`).
+"""`AsyncFsync`: fsync through Linux asynchronous I/O (`io_submit`), with completions delivered to the event loop.
 
-A thread that syncs one file is woken for it, takes the interpreter's lock from the loop when it is done, and wakes the
-loop: with a file for each partition that costs more than the sync. Here one call hands over all files of a turn.
-
-Decides what the kernel is asked. What it refuses (an older kernel, a sandbox, more files than it has room for) is the
-caller's to do in another way.
+Waking a thread, handing over the GIL and waking the loop cost more CPU than the fsync itself. Here one system call
+submits all files of an event-loop iteration. The caller falls back to threads for anything that the kernel rejects (an
+old kernel, a sandbox, a full queue).
 """
 
 from __future__ import annotations
@@ -20,24 +18,24 @@ from typing import Any, Final
 from ottla.engine import Sync
 from ottla.extensions import load_extension
 
-ROOM: Final = 256
-"""Files that may be under way."""
+QUEUE_DEPTH: Final = 256
+"""The maximum number of fsyncs in flight."""
 _NEGATIVE: Final = 1 << 63
-"""From here on the unsigned result is a negative number of an error."""
+"""Unsigned results from this value up are negated error numbers."""
 
 
 class AsyncFsync:
     """The kernel's queue of files to sync. All methods run on the loop."""
 
-    __slots__ = ("_context", "_is_refused", "_load", "_loop", "_new_sync", "_running")
+    __slots__ = ("_context", "_is_unavailable", "_load", "_loop", "_new_sync", "_running")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, load: Callable[[str, str], Any] = load_extension) -> None:
-        """`load` gets the module of `caio` that has the system calls, or raises `ImportError`."""
+        """`load` returns the `caio` module with the system calls, or raises `ImportError`."""
         self._loop = loop
         self._load = load
         self._context: Any = None
         self._new_sync: Any = None
-        self._is_refused = False
+        self._is_unavailable = False
         self._running = 0
 
     @property
@@ -45,69 +43,69 @@ class AsyncFsync:
         return self._context is not None
 
     def open(self) -> bool:
-        """Make the queue; False where there is none to be had. The first time takes some 40 ms."""
-        if self._context is None and not self._is_refused:
+        """Create the queue, which takes about 40 ms; return False if asynchronous I/O is unavailable."""
+        if self._context is None and not self._is_unavailable:
             try:
                 module = self._load("caio", "linux_aio")
-                context = module.Context(ROOM)
-                self._loop.add_reader(context.fileno, self._take_ended)
+                context = module.Context(QUEUE_DEPTH)
+                self._loop.add_reader(context.fileno, self._drain_completions)
             except (ImportError, AttributeError, SystemError, OSError, NotImplementedError):
-                self._is_refused = True  # no package or an older one, a kernel or a loop without it: threads do as well
+                self._is_unavailable = True  # unsupported by the package, kernel or loop: use threads
             else:
                 self._context = context
                 self._new_sync = module.Operation.fdsync
         return self._context is not None
 
     def begin(self, syncs: Sequence[Sync]) -> int:
-        """Have the first of these files synced; returns how many. The rest is not begun.
+        """Submit a prefix of `syncs` and return its length.
 
-        Each one's end is called on the loop, with an `OSError` when it failed.
+        Each callback runs on the loop, with an `OSError` if its fsync failed.
         """
         operations = []
-        for file, done in syncs[: ROOM - self._running]:
+        for file, done in syncs[: QUEUE_DEPTH - self._running]:
             descriptor = file.sync_descriptor
             if descriptor < 0:
                 break
             operation = self._new_sync(descriptor)
-            operation.set_callback(partial(self._note_end, done))
+            operation.set_callback(partial(self._on_completion, done))
             operations.append(operation)
         if not operations:
             return 0
         try:
             begun: int = self._context.submit(*operations)
-        except (OverflowError, ValueError, SystemError, RuntimeError):  # none of them was begun
+        except (OverflowError, ValueError, SystemError, RuntimeError):  # nothing was submitted
             return 0
         self._running += begun
         return begun
 
     def close(self) -> None:
-        """Wait for what is under way; its ends still come to the loop."""
+        """Wait for the fsyncs in flight; their callbacks still run on the loop."""
         if self._context is None:
             return
         while self._running:
-            self._take(1, -1)
+            self._process_completions(1, -1)
         self._loop.remove_reader(self._context.fileno)
         self._context = None
 
-    def _take_ended(self) -> None:
+    def _drain_completions(self) -> None:
         with suppress(BlockingIOError):
             self._context.poll()
-        while self._take(0, 0):
+        while self._process_completions(0, 0):
             pass
 
-    def _take(self, least: int, timeout_seconds: int) -> int:
-        """Hear of syncs that have ended, at least of so many; returns of how many. Signals are no reason to stop."""
+    def _process_completions(self, least: int, timeout_seconds: int) -> int:
+        """Process at least `least` completions, retrying after signals, and return their number."""
         while True:
             try:
-                ended: int = self._context.process_events(ROOM, least, timeout_seconds)
+                ended: int = self._context.process_events(QUEUE_DEPTH, least, timeout_seconds)
             except SystemError as error:
                 if error.args[:1] != (errno.EINTR,):
                     raise
             else:
                 return ended
 
-    def _note_end(self, done: Callable[[BaseException | None], None], result: int) -> None:
-        """Called for each file within `process_events`, where an exception would be lost."""
+    def _on_completion(self, done: Callable[[BaseException | None], None], result: int) -> None:
+        """Schedule the callback. This runs inside `process_events`, which would swallow its exceptions."""
         self._running -= 1
         error = None
         if result >= _NEGATIVE:

@@ -1,7 +1,7 @@
-"""The bridge between a broker on its event loop and what would hold that loop up: blocking work, and time.
+"""Event-loop implementations of blocking work and timers.
 
-`LoopOffload` runs blocking work on threads and brings its end back to the loop. `LoopTimers` drives the one heap of
-timers with at most one timer of the loop, so that an idle broker has nothing to wake up for.
+`LoopOffload` runs blocking work on threads and reports completion on the loop. `LoopTimers` drives the timer heap with
+at most one loop timer, so an idle broker never wakes up.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from ottla.engine import Sync
 
 THREADS: Final = 8
 SYNCED_BY_THREADS: Final = 64
-"""Files that threads sync before the kernel is asked to."""
+"""The number of fsyncs run on threads before switching to asynchronous I/O."""
 SHORTEST_SECONDS: Final = 0.001
-"""Timers of loops are about as exact as this; asking for less would only ask again."""
+"""The resolution of loop timers; a shorter delay would fire early and be armed again."""
 
 
 class LoopOffload:
-    """The `engine.Offload` of an event loop. Threads are started when there is work for them."""
+    """The `engine.Offload` of an event loop. Threads start on demand."""
 
     __slots__ = ("_executor", "_is_closed", "_kernel", "_loop", "_synced_by_threads")
 
@@ -40,10 +40,9 @@ class LoopOffload:
             self._executor.submit(self._run, work, done)
 
     def sync(self, syncs: Sequence[Sync]) -> None:
-        """Sync open files, then tell each one's end on the loop. Nothing is run after `close`.
+        """Sync open files, then run each callback on the loop. Does nothing after `close`.
 
-        Threads do the first ones: to have the kernel do it takes a moment once, which a broker under load can spare
-        and one that just started can't.
+        Threads run the first fsyncs, because setting up asynchronous I/O would delay startup.
         """
         if self._is_closed:
             return
@@ -59,7 +58,7 @@ class LoopOffload:
         self._loop.call_soon(callback)
 
     def close(self) -> None:
-        """Wait for the work that was submitted; its ends still come to the loop."""
+        """Wait for submitted work; its callbacks still run on the loop."""
         self._is_closed = True
         self._kernel.close()
         self._executor.shutdown(wait=True)
@@ -74,7 +73,7 @@ class LoopOffload:
 
 
 class LoopTimers(Timers):
-    """The heap of timers, driven by the loop on the clock that it is given."""
+    """The timer heap, driven by the loop using the given clock."""
 
     __slots__ = ("_armed_for", "_clock", "_due_at", "_handle", "_loop")
 
@@ -84,7 +83,7 @@ class LoopTimers(Timers):
         self._clock = clock
         self._handle: asyncio.TimerHandle | None = None
         self._armed_for = 0.0
-        self._due_at = 0.0  # on the loop's own clock, which nobody moves
+        self._due_at = 0.0  # on the loop's clock, which tests do not move
 
     def call_at(self, deadline: float, callback: Callable[[], None]) -> Timer:
         timer = super().call_at(deadline, callback)
@@ -93,7 +92,7 @@ class LoopTimers(Timers):
         return timer
 
     def close(self) -> None:
-        """Wake up no more."""
+        """Cancel the loop timer."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
@@ -111,7 +110,7 @@ class LoopTimers(Timers):
         self.lag_seconds = self._loop.time() - self._due_at
         try:
             self.run_due(self._clock.monotonic())
-        finally:  # a callback that meets a fault costs the others no more than a turn
+        finally:  # if a callback raises, the others run in the next iteration
             self.lag_seconds = 0.0
             deadline = self.next_deadline()
             if deadline is not None:

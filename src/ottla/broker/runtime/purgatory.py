@@ -1,11 +1,7 @@
-"""Purgatory: where requests wait until something happens or their time is over.
+"""Purgatory, as in Kafka: delayed operations that wait for an event or a deadline.
 
-A waiter watches keys (partitions, groups) and has a deadline. `wake(key)` asks each waiter of that key whether it is
-done now; whoever is done, expires or is cancelled leaves all its keys at once, and answers after that: an answer lets
-its connection go on, and what comes next there may well wake the same key. What being done means, and what is answered,
-is the waiter's own business. The name and the idea are Kafka's.
-
-Deadlines hang on the process's one heap of timers.
+A waiter watches keys. `wake(key)` checks each waiter of that key. A waiter is removed from all its keys before it
+responds, because responding lets its connection continue, and the next request may wake the same key.
 """
 
 from __future__ import annotations
