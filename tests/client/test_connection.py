@@ -63,11 +63,9 @@ async def old_broker(reader: asyncio.StreamReader, writer: asyncio.StreamWriter)
 def test_an_old_broker_is_asked_again_in_its_own_version() -> None:
     async def work(connection: Connection) -> None:
         assert connection.version_for(ApiKey.METADATA) == 1
-        with pytest.raises(
-            UnsupportedVersion, match=r"Fetch cannot be asked of 127\.0\.0\.1:\d+, which does not serve"
-        ):
+        with pytest.raises(UnsupportedVersion, match=r"cannot send Fetch to 127\.0\.0\.1:\d+, which does not support"):
             connection.version_for(ApiKey.FETCH)
-        with pytest.raises(UnsupportedVersion, match="serves versions 0 to 2"):
+        with pytest.raises(UnsupportedVersion, match="supports only versions 0 to 2"):
             connection.version_for(ApiKey.API_VERSIONS, at_most=-1)
 
     against(old_broker, work)
@@ -75,7 +73,7 @@ def test_an_old_broker_is_asked_again_in_its_own_version() -> None:
 
 def test_an_overdue_answer_ends_the_connection() -> None:
     async def work(connection: Connection) -> None:
-        with pytest.raises(ConnectionLost, match=r"no answer to Metadata within 0.05 s"):
+        with pytest.raises(ConnectionLost, match=r"no response to Metadata within 0.05 s"):
             await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)
         assert not connection.is_open
 
@@ -88,7 +86,7 @@ def test_a_peer_that_is_no_kafka_is_told_apart() -> None:
         await reader.read()
         writer.close()
 
-    with pytest.raises(ConnectionLost, match="no answer of a Kafka broker"):
+    with pytest.raises(ConnectionLost, match="not in the Kafka protocol"):
         against(web_server)
 
 
@@ -103,11 +101,11 @@ def test_a_peer_that_hangs_up_is_told_apart() -> None:
 @pytest.mark.parametrize(
     ("host", "port", "reason"),
     [
-        ("a..b", 9092, "no host can have that name"),
-        ("h" * 300, 9092, "no host can have that name"),
-        ("\udcff", 9092, "no host can have that name"),
-        ("local\0host", 9092, "that is no address"),
-        ("127.0.0.1", 70_000, "that is no address"),
+        ("a..b", 9092, "invalid host name"),
+        ("h" * 300, 9092, "invalid host name"),
+        ("\udcff", 9092, "invalid host name"),
+        ("local\0host", 9092, "invalid address"),
+        ("127.0.0.1", 70_000, "invalid address"),
     ],
 )
 def test_what_can_be_no_address_is_a_connection_that_cannot_be_made(host: str, port: int, reason: str) -> None:

@@ -1,13 +1,8 @@
-"""One TCP connection to one broker: an asyncio protocol around the sans-IO `ClientConnection`.
+"""Connections to brokers: an asyncio protocol around the sans-IO `ClientConnection`.
 
-It sends requests, settles their futures in the order of the answers, and ends itself when an answer is overdue or what
-comes is no Kafka. On opening it learns which versions the broker serves (KIP-35, KIP-511); every request is then sent
-in the highest version that both sides know. A broker that is asked too much says for how long to leave it in peace
-(KIP-219): requests are held back until then. Which broker to ask, and whether to ask again, is decided by `cluster`.
-
-Connections to addresses, none tried sooner than its last failures allow; the pauses grow (KIP-144).
-
-Which address, and what it stands for, is `cluster`'s business.
+A connection negotiates API versions when it opens (KIP-35, KIP-511), matches responses to requests in order, and delays
+requests while the broker throttles it (KIP-219). It closes on a timeout or an invalid response. `Dialer` adds reconnect
+backoff (KIP-144). Broker selection and retries belong to `cluster`.
 """
 
 from __future__ import annotations
@@ -34,19 +29,27 @@ API_VERSIONS_AT_MOST: Final = 4
 """Version 5 carries the cluster's id and the node's, which a bootstrapping client does not know."""
 
 MUTING_FROM: Final = 2
-"""Brokers that know this version of ApiVersions answer at once and have the client wait; older ones wait themselves."""
+"""From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
 
 MAX_ANSWER_BYTES: Final = 256 * 1024 * 1024
-"""Above what any fetch brings, and below what the first bytes of an HTTP or TLS server would be as a size."""
+"""Larger than any fetch response, and smaller than the first bytes of an HTTP or TLS response read as a size."""
+
+_CLOSE_TIMEOUT_SECONDS: Final = 1.0
+_DRAIN_POLL_SECONDS: Final = 0.002
 
 M = TypeVar("M", bound=Message)
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionSettings:
-    """How connections are made. `ssl` and `authenticate` are where TLS and SASL hook in.
+    """Settings for each broker connection.
 
-    `authenticate` is awaited on every new connection, after the versions are known and before anything else is sent.
+    Attributes:
+        client_id: The name that brokers use in logs and quotas.
+        request_timeout_ms: How long to wait for a response before closing the connection.
+        connect_timeout_ms: How long to wait for a connection to open.
+        ssl: The TLS context, or None for plaintext.
+        authenticate: Awaited on each new connection, after version negotiation and before any other request.
     """
 
     client_id: str = "ottla"
@@ -57,7 +60,7 @@ class ConnectionSettings:
 
 
 class Connection(asyncio.BufferedProtocol):
-    """An open connection. Make one with `open_connection`."""
+    """An open connection to a broker. Create it with `open_connection`."""
 
     def __init__(self, address: str, settings: ConnectionSettings) -> None:
         self.address = address
@@ -73,8 +76,11 @@ class Connection(asyncio.BufferedProtocol):
         self._reason: str | None = None
         self._muted_until = 0.0
         self._held: list[Sequence[bytes | memoryview]] | None = None
-        """What was to be sent since the broker asked to be left in peace; None when it did not."""
+        """Requests delayed by throttling; None when the connection is not throttled."""
         self._unmute_timer: asyncio.TimerHandle | None = None
+        self._queued_bytes = 0
+        self._draining: deque[tuple[asyncio.Future[None], int, float]] = deque()
+        """Requests without a response: the future, the request's end in the byte stream, and its deadline."""
 
     @property
     def is_open(self) -> bool:
@@ -82,17 +88,17 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def in_flight(self) -> int:
-        """How many requests wait for an answer."""
+        """The number of requests that await a response."""
         return len(self._waiting)
 
     def version_for(self, api_key: ApiKey, at_most: int | None = None) -> int:
-        """Return the version to speak with this broker. Raises `UnsupportedVersion` when no version is common."""
+        """Return the highest version that both sides support. Raises `UnsupportedVersion` if there is none."""
         api = API[api_key]
         low, high = self.versions.get(api_key, (0, -1))
         version = min(high, api.announced[1] if at_most is None else at_most)
         if version < max(low, api.min_version):
-            served = f"serves versions {low} to {high} of it" if high >= 0 else "does not serve it"
-            raise UnsupportedVersion(f"{api.name} cannot be asked of {self.address}, which {served}")
+            served = f"supports only versions {low} to {high}" if high >= 0 else "does not support it"
+            raise UnsupportedVersion(f"cannot send {api.name} to {self.address}, which {served}")
         return version
 
     def send(
@@ -107,41 +113,70 @@ class Connection(asyncio.BufferedProtocol):
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         _, buffers = self._machine.send(api_key, api_version, request)
         wait = 0.0 if self._held is None else max(0.0, self._muted_until - self._loop.time())
-        timer = self._loop.call_later(seconds + wait, self._overdue, API[api_key].name, seconds)
+        timer = self._loop.call_later(seconds + wait, self._timed_out, API[api_key].name, seconds)
         self._waiting.append((answer, timer))
         self._write(buffers)
         return answer
 
-    def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> None:
-        """Send a request that brokers do not answer (Produce with acks=0). Raises `ConnectionLost`."""
+    def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> asyncio.Future[None]:
+        """Send a request that has no response (Produce with acks=0).
+
+        The future completes when the request has left the transport's buffer, or raises `ConnectionLost`.
+        """
         if not self.is_open:
             raise self._lost_because()
         assert self._transport is not None
         _, buffers = self._machine.send(api_key, api_version, request, has_answer=False)
         self._write(buffers)
+        if not self._draining:
+            self._loop.call_soon(self._poll_drain)
+        sent: asyncio.Future[None] = self._loop.create_future()
+        deadline = max(self._loop.time(), self._muted_until) + self._settings.request_timeout_ms / 1000
+        self._draining.append((sent, self._queued_bytes, deadline))
+        return sent
+
+    def _poll_drain(self) -> None:
+        """Complete the requests that were written. Polls, since `resume_writing` is only called after a pause."""
+        if not self.is_open:
+            return
+        assert self._transport is not None
+        held_bytes = sum(len(buffer) for buffers in self._held or () for buffer in buffers)
+        sent_bytes = self._queued_bytes - held_bytes - self._transport.get_write_buffer_size()
+        while self._draining and self._draining[0][1] <= sent_bytes:
+            self._draining.popleft()[0].set_result(None)
+        if self._draining and self._draining[0][2] <= self._loop.time():
+            self._abort(f"the broker did not read a request within {self._settings.request_timeout_ms / 1000:g} s")
+        elif self._draining:
+            self._loop.call_later(_DRAIN_POLL_SECONDS, self._poll_drain)
 
     async def call(self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None) -> M:
-        """Send a request in the best common version and await its response."""
+        """Send a request in the highest common version and return its response."""
         response = await self.send(api_key, request, self.version_for(api_key), timeout_ms)
         assert isinstance(response, response_type)
         return response
 
     async def close(self) -> None:
-        """Close and wait until the transport is gone."""
-        if self._transport is not None:
-            self._unmute()
-            self._transport.close()
-            await self._lost
+        """Close the connection. Unsent requests are dropped, so an unresponsive broker cannot block this call."""
+        if self._transport is None or self._lost.done():
+            return
+        try:
+            if self.is_open and not self._transport.get_write_buffer_size():
+                self._transport.close()
+                await asyncio.wait([self._lost], timeout=_CLOSE_TIMEOUT_SECONDS)  # TLS waits for the peer
+        finally:
+            if not self._lost.done():
+                self._transport.abort()
+        await asyncio.shield(self._lost)
 
     def abandon(self) -> None:
         """Close without waiting; requests in flight end with `ConnectionLost`."""
         if self._transport is not None:
             self._transport.abort()
 
-    # ---- what asyncio calls
+    # ---- asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are no subclass of it
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports do not subclass it
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._machine.get_buffer()
@@ -152,12 +187,14 @@ class Connection(asyncio.BufferedProtocol):
             while (answer := self._machine.next_answer()) is not None:
                 self._settle(answer)
         except (InvalidFrame, DecodeError) as error:
-            self._abort(f"what came is no answer of a Kafka broker ({error})")
+            self._abort(f"the response is not in the Kafka protocol ({error})")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._reason is None:
             self._reason = "the broker closed the connection" if exc is None else _reason(exc)
         self._drop_held()
+        while self._draining:
+            self._draining.popleft()[0].set_exception(self._lost_because())
         waiting, self._waiting = self._waiting, deque()
         for future, timer in waiting:
             timer.cancel()
@@ -177,10 +214,10 @@ class Connection(asyncio.BufferedProtocol):
         if throttle_time_ms > 0 and self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= MUTING_FROM:
             self._mute(throttle_time_ms / 1000)
 
-    # ---- leaving a broker in peace
+    # ---- throttling
 
     def _mute(self, seconds: float) -> None:
-        """Hold back what is to be sent; a later answer may ask for longer."""
+        """Delay outgoing requests. A later response may extend the delay."""
         until = self._loop.time() + seconds
         if self._held is None:
             self._held = []
@@ -192,7 +229,7 @@ class Connection(asyncio.BufferedProtocol):
         self._unmute_timer = self._loop.call_at(until, self._unmute)
 
     def _unmute(self) -> None:
-        """Send what was held back, in its order."""
+        """Send the delayed requests in order."""
         held = self._drop_held()
         if self._transport is not None and not self._transport.is_closing():
             for buffers in held:
@@ -207,14 +244,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def _write(self, buffers: Sequence[bytes | memoryview]) -> None:
         assert self._transport is not None
+        self._queued_bytes += sum(map(len, buffers))
         if self._held is None:
             self._transport.writelines(buffers)
         else:
             self._held.append(buffers)
 
-    def _overdue(self, request_name: str, seconds: float) -> None:
-        """An answer did not come: as answers come in order, no later one can be believed in either."""
-        self._abort(f"no answer to {request_name} within {seconds:g} s")
+    def _timed_out(self, request_name: str, seconds: float) -> None:
+        """Close after a timeout: responses arrive in order, so all later ones are blocked too."""
+        self._abort(f"no response to {request_name} within {seconds:g} s")
 
     def _abort(self, reason: str) -> None:
         self._reason = reason
@@ -228,18 +266,18 @@ class Connection(asyncio.BufferedProtocol):
     # ---- opening
 
     async def learn_versions(self) -> None:
-        """Ask which versions the broker serves, stepping down once when it does not know ours."""
+        """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
         version = API_VERSIONS_AT_MOST
-        response = await self._ask_versions(version)
+        response = await self._request_versions(version)
         if response.error_code == UnsupportedVersion.code:
             ranges = _ranges(response)
             version = min(ranges.get(ApiKey.API_VERSIONS, (0, 0))[1], version)
-            response = await self._ask_versions(version)
+            response = await self._request_versions(version)
         raise_error(response.error_code)
         self.api_versions = response
         self.versions = dict(_ranges(response))
 
-    async def _ask_versions(self, version: int) -> ApiVersionsResponse:
+    async def _request_versions(self, version: int) -> ApiVersionsResponse:
         request = ApiVersionsRequest()
         if version >= 3:
             request.client_software_name = SOFTWARE_NAME
@@ -266,10 +304,10 @@ async def open_connection(host: str, port: int, settings: ConnectionSettings) ->
         raise ConnectionLost(address, f"no connection within {settings.connect_timeout_ms / 1000:g} s") from None
     except OSError as error:
         raise ConnectionLost(address, _reason(error)) from error
-    except UnicodeError as error:  # what a user gives and what a broker advertises need not be a name
-        raise ConnectionLost(address, "no host can have that name") from error
-    except (ValueError, OverflowError) as error:  # nor a port
-        raise ConnectionLost(address, f"that is no address ({error})") from error
+    except UnicodeError as error:  # configured and advertised host names are not validated earlier
+        raise ConnectionLost(address, "invalid host name") from error
+    except (ValueError, OverflowError) as error:
+        raise ConnectionLost(address, f"invalid address ({error})") from error
     try:
         await connection.learn_versions()
         if settings.authenticate is not None:
@@ -290,7 +328,7 @@ def _ranges(response: ApiVersionsResponse) -> Mapping[int, tuple[int, int]]:
 
 
 def _reason(error: Exception) -> str:
-    """A few words for a person in place of the system's sentence."""
+    """Return a short description of a socket error."""
     if isinstance(error, ConnectionRefusedError) or "Connect call failed" in str(error):
         return "connection refused"
     if isinstance(error, OSError) and error.strerror:
@@ -299,7 +337,7 @@ def _reason(error: Exception) -> str:
 
 
 class Dialer:
-    """Opens connections and remembers how it went."""
+    """Opens connections, with exponential backoff per address."""
 
     __slots__ = ("_backoff", "_failures", "_retry_at", "_settings")
 
@@ -310,7 +348,7 @@ class Dialer:
         self._retry_at: dict[str, float] = {}
 
     async def connect(self, host: str, port: int) -> Connection:
-        """Connect, after the pause that is due. Raises `ConnectionLost` and what authentication raises."""
+        """Connect after any pending backoff. Raises `ConnectionLost` or an authentication error."""
         address = format_address(host, port)
         loop = asyncio.get_running_loop()
         wait = self._retry_at.get(address, 0.0) - loop.time()

@@ -362,7 +362,7 @@ def test_a_broker_that_advertises_no_address_is_told_by_ping(ottla: Ottla) -> No
     with broker_in_thread({"advertised.listeners": "PLAINTEXT://a..b:9092"}) as running:
         code, _, err = ottla("ping", "-b", running.address)
     assert (code, err.count("\n")) == (1, 1)
-    assert "advertises a..b:9092, which cannot be reached from here (no host can have that name)" in err
+    assert "advertises a..b:9092, which cannot be reached from here (invalid host name)" in err
 
 
 # ---- names that are there already

@@ -87,7 +87,7 @@ def test_a_broker_that_answers_nothing_is_told_of_when_a_call_would_be_over() ->
         async with a_consumer("earliest") as consumer:
             await consumer.assign([T0])
             started = asyncio.get_running_loop().time()
-            with pytest.raises(ConnectionLost, match=r"t-0: .*no answer to Fetch"):
+            with pytest.raises(ConnectionLost, match=r"t-0: .*no response to Fetch"):
                 await consumer.next_record(600_000)
             assert asyncio.get_running_loop().time() - started < 125
 

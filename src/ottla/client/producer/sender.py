@@ -284,19 +284,18 @@ class Sender:
         )
         try:
             version = self._version(connection, request)
-            if self._settings.acks != 0:
-                names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
-                answer = connection.send(ApiKey.PRODUCE, request, version)
-                self._in_flight[connection] += 1
-                answer.add_done_callback(partial(self._answered, connection, batches, names))
-                return
-            connection.send_unanswered(ApiKey.PRODUCE, request, version)
+            sent: asyncio.Future[Any]
+            if self._settings.acks == 0:
+                sent = connection.send_unanswered(ApiKey.PRODUCE, request, version)
+            else:
+                sent = connection.send(ApiKey.PRODUCE, request, version)
         except KafkaError as error:
             for batch in batches:
                 self._completion.fail(batch, error)
             return
-        for batch in batches:
-            self._completion.succeed(batch, NO_OFFSET)
+        names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
+        self._in_flight[connection] += 1
+        sent.add_done_callback(partial(self._answered, connection, batches, names))
 
     def _version(self, connection: Connection, request: ProduceRequest) -> int:
         """The best version, below those that name topics by id when one's id is not known."""
@@ -312,7 +311,7 @@ class Sender:
         connection: Connection,
         batches: list[ProducerBatch],
         names: dict[TopicId, str],
-        answer: asyncio.Future[Message],
+        answer: asyncio.Future[Message | None],
     ) -> None:
         self._in_flight[connection] -= 1
         if not connection.is_open and self._in_flight[connection] <= 0:
@@ -323,11 +322,13 @@ class Sender:
             self._cluster.refresh_soon()
             for batch in batches:
                 self._completion.fail(batch, reason)
+        elif (response := answer.result()) is None:
+            for batch in batches:
+                self._completion.succeed(batch, NO_OFFSET)
         else:
-            response = answer.result()
             assert isinstance(response, ProduceResponse)
             rows = {
-                (names.get(TopicId(topic.topic_id)) or topic.name, row.index): row
+                (topic.name or names.get(TopicId(topic.topic_id)), row.index): row
                 for topic in response.responses
                 for row in topic.partition_responses
             }
