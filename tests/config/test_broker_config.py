@@ -77,28 +77,28 @@ def test_what_binds_every_address_is_advertised_under_a_name_that_the_server_fin
     [
         ({"listeners": "PLAINTEXT:9092"}, "NAME://host:port"),
         ({"listeners": "PLAINTEXT://:70000"}, "port between"),
-        ({"listeners": "PLAINTEXT://:9092,plaintext://:9093"}, "stands twice"),
-        ({"listeners": "OTHER://:9092"}, "says nothing about OTHER"),
-        ({"listeners": "CONTROLLER://:9093"}, "none is left for clients"),
+        ({"listeners": "PLAINTEXT://:9092,plaintext://:9093"}, "appears twice"),
+        ({"listeners": "OTHER://:9092"}, "has no entry for OTHER"),
+        ({"listeners": "CONTROLLER://:9093"}, "add a listener for clients"),
         ({"listeners": "PLAINTEXT://:9092,CONTROLLER://:9092"}, "same port"),
         ({"listeners": "SSL://:9092"}, "SSL, which is not served yet"),
         ({"listeners": "SASL_PLAINTEXT://:9092"}, "SASL_PLAINTEXT, which is not served yet"),
         ({"listeners": ""}, "must not be empty"),
-        ({"security.inter.broker.protocol": "SSL"}, "no listener has the name 'SSL'; there are PLAINTEXT"),
+        ({"security.inter.broker.protocol": "SSL"}, "no listener has the name 'SSL'; expected one of PLAINTEXT"),
         ({"security.inter.broker.protocol": "PLAINTEXT", "inter.broker.listener.name": "PLAINTEXT"}, "only one of"),
-        ({"inter.broker.listener.name": "INSIDE"}, "no listener has the name 'INSIDE'; there are PLAINTEXT"),
+        ({"inter.broker.listener.name": "INSIDE"}, "no listener has the name 'INSIDE'; expected one of PLAINTEXT"),
         ({"inter.broker.listener.name": "CONTROLLER"}, "no listener has the name 'CONTROLLER'"),
         ({"inter.broker.listener.name": ""}, "no listener has the name ''"),
-        ({"advertised.listeners": "PLAINTEXT://0.0.0.0:9092"}, "nobody can connect"),
+        ({"advertised.listeners": "PLAINTEXT://0.0.0.0:9092"}, "clients cannot connect"),
         ({"advertised.listeners": "SSL://a:9092"}, "no listener of that name"),
         ({"listener.security.protocol.map": "PLAINTEXT"}, "NAME:PROTOCOL"),
-        ({"listener.security.protocol.map": "PLAINTEXT:TLS"}, "'TLS' is none of"),
+        ({"listener.security.protocol.map": "PLAINTEXT:TLS"}, "'TLS' is not one of"),
         ({"listener.security.protocol.map": "PLAINTEXT:SSL"}, "SSL, which is not served yet"),
         ({"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}, "less safe"),
         ({"super.users": "User:admin"}, "less safe"),
         ({"create.topic.policy.class.name": "org.example.Policy"}, "less safe"),
         ({"config.providers": "file"}, "less safe"),
-        ({"process.roles": "controller"}, "controller only"),
+        ({"process.roles": "controller"}, "controller-only"),
         ({"process.roles": "king"}, "'king' is none of"),
         ({"node.id": "-5"}, r"node\.id: -5 lies outside"),
         ({"num.partitions": "0"}, r"num\.partitions: 0 lies outside \[1,\.\.\.\]"),
@@ -122,8 +122,8 @@ def test_what_binds_every_address_is_advertised_under_a_name_that_the_server_fin
             },
             r"group\.consumer\.heartbeat\.interval\.ms: 60000 is not below group\.consumer\.session",
         ),
-        ({"offsets.topic.compression.codec": "5"}, "no codec has the number 5"),
-        ({"offsets.topic.compression.codec": "-1"}, "no codec has the number -1"),
+        ({"offsets.topic.compression.codec": "5"}, "unknown codec 5"),
+        ({"offsets.topic.compression.codec": "-1"}, "unknown codec -1"),
         ({"ottla.flush.policy": "never"}, r"none of \[fsync, os\]"),
         ({"compression.type": "lzma"}, "none of"),
         ({"log.roll.ms": "0"}, r"log\.roll\.ms: 0 lies outside"),
@@ -165,7 +165,7 @@ def test_brokers_meet_at_a_listener_for_clients_in_any_case_of_letters() -> None
     inside = {"listeners": "INSIDE://:9092", "listener.security.protocol.map": "INSIDE:PLAINTEXT"}
     for more in ({}, {"inter.broker.listener.name": "inside"}):
         assert BrokerConfig.from_properties({**inside, **more}).warnings == []
-    with pytest.raises(ConfigError, match="no listener has the name 'PLAINTEXT'; there are INSIDE"):
+    with pytest.raises(ConfigError, match="no listener has the name 'PLAINTEXT'; expected one of INSIDE"):
         BrokerConfig.from_properties({**inside, "security.inter.broker.protocol": "PLAINTEXT"})
 
 
@@ -175,7 +175,7 @@ def test_protocols_of_groups_that_are_not_served_are_named() -> None:
         for protocols in ("classic,consumer", "classic,consumer,streams,share")
     )
     assert served == []
-    assert asked == ["group.coordinator.rebalance.protocols: not served here: streams, share"]
+    assert asked == ["group.coordinator.rebalance.protocols: not supported: streams, share"]
 
 
 def test_values_come_typed_and_by_name() -> None:

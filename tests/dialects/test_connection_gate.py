@@ -8,7 +8,7 @@ import pytest
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.dialects.connection_gate import ConnectionGate, usual_form
+from ottla.dialects.connection_gate import ConnectionGate, canonical_address
 from ottla.testing.clock import ManualClock
 
 INSIDE, OUTSIDE = "INSIDE", "OUTSIDE"
@@ -176,4 +176,4 @@ def test_room_is_made_for_brokers_by_whoever_was_silent_for_longest() -> None:
     [("127.0.0.1", "127.0.0.1"), ("0:0::1", "::1"), ("::ffff:10.0.0.1", "10.0.0.1"), ("fe80::1%lo", "fe80::1")],
 )
 def test_an_address_has_one_form(host: str, usual: str) -> None:
-    assert usual_form(host) == usual
+    assert canonical_address(host) == usual

@@ -1,12 +1,10 @@
-"""A broker's configuration: Kafka's own keys, from a file, flags or the environment, checked and typed.
+"""Parse and validate a broker configuration with Kafka's keys.
 
-Decides which configurations we start with. Unknown settings are one warning each, known ones without effect are one
-together. A setting whose silent loss would open a door (a TLS or SASL listener, an authorizer, super users, a policy)
-ends the start until it is served, and so does one for brokers to meet at a listener that there is not, as in Kafka.
-Where the configuration says nothing we bind loopback and write to `./ottla-data`.
-Listeners named by `controller.listener.names` are parsed and not opened: there is no separate controller.
+Each unknown setting produces a warning; known settings without effect share one. Startup fails on a setting that cannot
+be ignored safely. By default the broker binds to loopback and stores data in `./ottla-data`. Listeners in
+`controller.listener.names` are parsed but not opened, because there is no separate controller.
 
-Where the texts come from, and which source wins, is left to the caller, who hands in one mapping.
+The caller merges file, environment and flags into one mapping.
 """
 
 from __future__ import annotations
@@ -37,14 +35,14 @@ REFUSED: Final = {
     "alter.config.policy.class.name": "policies are Java classes, which cannot run here",
     "config.providers": "placeholders in values are not replaced",
 }
-"""Settings that guard something. With a value that is not empty they end the start."""
+"""Unsupported settings that are unsafe to ignore. A non-empty value fails startup."""
 
 ENVIRONMENT_PREFIX: Final = "KAFKA_"
 ENVIRONMENT_MARKS: Final = {"_": ".", "__": "_", "___": "-"}
-"""What stands in a variable's name for what cannot stand there."""
+"""How underscores in a variable name map to characters of a setting name."""
 ADVERTISED: Final = "advertised.listeners"
-MEETING_LISTENER: Final = "inter.broker.listener.name"
-MEETING_PROTOCOL: Final = "security.inter.broker.protocol"
+INTER_BROKER_LISTENER: Final = "inter.broker.listener.name"
+INTER_BROKER_PROTOCOL: Final = "security.inter.broker.protocol"
 REBALANCE_PROTOCOLS: Final = "group.coordinator.rebalance.protocols"
 SERVED_PROTOCOLS: Final = ("classic", "consumer")
 EVERY_DIRECTORY: Final = "*"
@@ -52,8 +50,8 @@ LAST_CODEC: Final = 4
 """zstd; the codecs are numbered as in a batch's attributes."""
 PER_IP_OVERRIDES: Final = "max.connections.per.ip.overrides"
 PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
-"""What starts without a file set: known to do something without a look at the texts."""
-_EXCEPTION: Final = r"\[?(?P<host>[0-9a-zA-Z%._:-]+?)\]?\s*:\s*(?P<limit>-?[0-9]{1,9})"
+"""Settings used without a configuration file. Listing them avoids importing the documentation at startup."""
+_OVERRIDE: Final = r"\[?(?P<host>[0-9a-zA-Z%._:-]+?)\]?\s*:\s*(?P<limit>-?[0-9]{1,9})"
 
 
 def parse_overrides(items: Iterable[str]) -> dict[str, str]:
@@ -68,10 +66,10 @@ def parse_overrides(items: Iterable[str]) -> dict[str, str]:
 
 
 def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings among environment variables, by the rule of Apache Kafka's container image.
+    """Extract settings from environment variables, as Apache Kafka's container image does.
 
-    `KAFKA_LOG_RETENTION_MS` is `log.retention.ms`; two underscores are one, three are a dash. Variables that name no
-    setting (`KAFKA_OPTS`) are left alone.
+    `KAFKA_LOG_RETENTION_MS` is `log.retention.ms`; `__` is an underscore and `___` a dash. Variables that name no
+    setting, such as `KAFKA_OPTS`, are ignored.
     """
     properties: dict[str, str] = {}
     for variable, value in environment.items():
@@ -90,7 +88,7 @@ def parse_connection_overrides(text: str) -> dict[str, int]:
     """Parse `max.connections.per.ip.overrides`: `address:number,...`. Raises `ConfigError`."""
     limits: dict[str, int] = {}
     for item in text.split(","):
-        entry = re.fullmatch(_EXCEPTION, item.strip())
+        entry = re.fullmatch(_OVERRIDE, item.strip())
         if entry is not None:
             limits[entry["host"]] = int(entry["limit"])
         elif item.strip():
@@ -99,9 +97,9 @@ def parse_connection_overrides(text: str) -> dict[str, int]:
 
 
 class BrokerConfig:
-    """A checked configuration.
+    """A validated configuration.
 
-    `raw` holds the texts of what was set explicitly, `warnings` what the start should tell, one line each.
+    `raw` holds the text of explicit settings. `warnings` holds lines to log at startup.
     """
 
     __slots__ = (
@@ -124,14 +122,14 @@ class BrokerConfig:
         self.listeners: tuple[Listener, ...] = ()
         self.advertised_listeners: tuple[Listener, ...] = ()
         self.controller_listeners: tuple[Listener, ...] = ()
-        """Where others would reach the quorum if a Kafka took over; we open none of them."""
+        """Quorum endpoints, recorded so that Kafka can take over the directory. They are never opened."""
 
     @classmethod
     def from_properties(cls, properties: Mapping[str, str]) -> BrokerConfig:
-        """Check a configuration, Kafka's or Jafka's. Raises `ConfigError`: one line that says which setting and why."""
+        """Validate Kafka or Jafka properties. Raises `ConfigError` with one line that names the setting."""
         if is_jafka(properties):
             properties = from_jafka(properties)
-        _refuse_unguarded(properties)
+        _reject_unsupported(properties)
         raw = _with_one_node_id(properties)
         values = {
             name: setting.parse(text) for name, text in raw.items() if (setting := broker_setting(name)) is not None
@@ -139,14 +137,14 @@ class BrokerConfig:
         warnings = [_unknown(name) for name in properties if not _is_known(name)] + _without_effect(properties)
         config = cls(raw, values, warnings)
         warnings += config._values_without_effect()
-        config._take_listeners()
-        config._check_together()
+        config._parse_listeners()
+        config._check_consistency()
         return config
 
     def with_changes(self, changes: Mapping[str, str]) -> BrokerConfig:
-        """Return these settings with others laid over them that were changed while the broker runs.
+        """Return a copy with dynamic settings applied.
 
-        What cannot be changed then, or is not allowed (any more), counts as not changed. Listeners stay as they are.
+        Read-only settings and invalid values are ignored. Listeners do not change.
         """
         raw, values = dict(self.raw), dict(self._values)
         for name, text in changes.items():
@@ -162,52 +160,52 @@ class BrokerConfig:
         return changed
 
     def listener_integer(self, listener: str, name: str) -> int:
-        """`integer` for one listener: `listener.name.<listener>.<name>` where that is set, else `name`."""
+        """Return an integer setting, preferring `listener.name.<listener>.<name>`."""
         value = self.listener_get(listener, name)
         return value if isinstance(value, int) else self.integer(name)
 
     def listener_get(self, listener: str, name: str) -> Value:
-        """`get` for one listener: `listener.name.<listener>.<name>` where that is set, else `name`."""
-        for_it = f"{LISTENER_PREFIX}{listener.lower()}.{name}"
-        return self._values[for_it] if for_it in self._values else self.get(name)
+        """Return a setting, preferring `listener.name.<listener>.<name>`."""
+        prefixed = f"{LISTENER_PREFIX}{listener.lower()}.{name}"
+        return self._values[prefixed] if prefixed in self._values else self.get(name)
 
     def get(self, name: str) -> Value:
-        """Return a setting's typed value: as set, else the default. Raises `KeyError` for a name that is no setting."""
+        """Return the typed value of a setting, or its default. Raises `KeyError` for an unknown name."""
         if name in self._values:
             return self._values[name]
         setting = BROKER_SETTINGS.get(name) or DYNAMIC_ONLY_SETTINGS[name]
         return setting.effective_default
 
     def integer(self, name: str) -> int:
-        """`get` for a whole number. Raises `TypeError` where the setting is none or has no value."""
+        """Return an integer setting. Raises `TypeError` if it has another type or no value."""
         value = self.get(name)
         if isinstance(value, bool) or not isinstance(value, int):
-            raise TypeError(f"{name} is not a whole number: {value!r}")
+            raise TypeError(f"{name} is not an integer: {value!r}")
         return value
 
     def boolean(self, name: str) -> bool:
-        """`get` for a truth value. Raises `TypeError` where the setting is none."""
+        """Return a boolean setting. Raises `TypeError` if it has another type."""
         value = self.get(name)
         if not isinstance(value, bool):
-            raise TypeError(f"{name} is not a truth value: {value!r}")
+            raise TypeError(f"{name} is not a boolean: {value!r}")
         return value
 
     def text(self, name: str) -> str | None:
-        """`get` for a string, class or password. Raises `TypeError` where the setting is none."""
+        """Return a string, class or password setting. Raises `TypeError` if it has another type."""
         value = self.get(name)
         if value is not None and not isinstance(value, str):
-            raise TypeError(f"{name} is not a text: {value!r}")
+            raise TypeError(f"{name} is not a string: {value!r}")
         return value
 
     def items(self, name: str) -> tuple[str, ...]:
-        """`get` for a list; one that is not set is empty. Raises `TypeError` where the setting is none."""
+        """Return a list setting, empty if unset. Raises `TypeError` if it has another type."""
         value = self.get(name)
         if value is not None and not isinstance(value, tuple):
             raise TypeError(f"{name} is not a list: {value!r}")
         return value or ()
 
     def explicit(self, name: str) -> Value:
-        """Return the typed value that was set, None when the default holds."""
+        """Return the typed value if it was set explicitly, otherwise None."""
         return self._values.get(name)
 
     @property
@@ -245,84 +243,84 @@ class BrokerConfig:
 
     @property
     def connections_max_idle_ms(self) -> int:
-        return self.integer("connections.max.idle.ms")
+        return self.integer("connections.max.ignored.ms")
 
     @property
     def max_connections_per_ip_overrides(self) -> dict[str, int]:
-        """Connections, at most, from these addresses, instead of `max.connections.per.ip`."""
+        """Connection limits that replace `max.connections.per.ip` for specific hosts."""
         return parse_connection_overrides(self.text(PER_IP_OVERRIDES) or "")
 
     def is_cordoned(self, log_dir: str) -> bool:
-        """True for a log directory that takes no new partitions (KIP-1066)."""
+        """Return whether a log directory is closed to new partitions (KIP-1066)."""
         cordoned = self.items("cordoned.log.dirs")
         return log_dir in cordoned or EVERY_DIRECTORY in cordoned
 
     @property
     def is_closed(self) -> bool:
-        """True when no log directory takes new partitions."""
+        """True if all log directories are cordoned."""
         return all(self.is_cordoned(log_dir) for log_dir in self.log_dirs)
 
-    def _take_listeners(self) -> None:
-        told = parse_protocol_map(self.text("listener.security.protocol.map") or "")
-        protocols = {**{name: name for name in OTHER_DIALECTS}, **told}
+    def _parse_listeners(self) -> None:
+        explicit = parse_protocol_map(self.text("listener.security.protocol.map") or "")
+        protocols = {**{name: name for name in OTHER_DIALECTS}, **explicit}
         controllers = {name.upper() for name in self.items("controller.listener.names")}
-        # Kafka lets a controller listener go without an entry in the map; it is then plain text.
+        # As in Kafka, a controller listener that is missing from the map is PLAINTEXT.
         every = parse_listeners(
             "listeners", self.items("listeners"), dict.fromkeys(controllers, "PLAINTEXT") | protocols
         )
         check_ports("listeners", every)
         self.listeners = tuple(listener for listener in every if listener.name not in controllers)
         if not self.listeners:
-            raise ConfigError("listeners: none is left for clients, all are named by controller.listener.names")
+            raise ConfigError("listeners: all are in controller.listener.names; add a listener for clients")
         for listener in self.listeners:
             if listener.security_protocol not in ("PLAINTEXT", *OTHER_DIALECTS):
                 raise ConfigError(
                     f"listeners: {listener} asks for {listener.security_protocol}, which is not served yet"
                 )
         self.controller_listeners = tuple(listener for listener in every if listener.name in controllers)
-        self._take_advertised(dict.fromkeys(controllers, "PLAINTEXT") | protocols)
-        self._check_where_brokers_meet()
+        self._parse_advertised(dict.fromkeys(controllers, "PLAINTEXT") | protocols)
+        self._check_inter_broker_listener()
 
-    def _check_where_brokers_meet(self) -> None:
-        """Kafka's rule, for what is set; where nothing is, one broker needs no such listener."""
-        name, protocol = self.explicit(MEETING_LISTENER), self.explicit(MEETING_PROTOCOL)
+    def _check_inter_broker_listener(self) -> None:
+        """Validate explicit settings as Kafka does. A single broker needs no inter-broker listener by default."""
+        name, protocol = self.explicit(INTER_BROKER_LISTENER), self.explicit(INTER_BROKER_PROTOCOL)
         if name is not None and protocol is not None:
-            raise ConfigError(f"{MEETING_PROTOCOL}: only one of this and {MEETING_LISTENER} may be set")
-        ours = [listener.name for listener in self.listeners]
-        for setting, wanted in ((MEETING_LISTENER, name), (MEETING_PROTOCOL, protocol)):
-            if isinstance(wanted, str) and wanted.upper() not in ours:
+            raise ConfigError(f"{INTER_BROKER_PROTOCOL}: only one of this and {INTER_BROKER_LISTENER} may be set")
+        names = [listener.name for listener in self.listeners]
+        for setting, wanted in ((INTER_BROKER_LISTENER, name), (INTER_BROKER_PROTOCOL, protocol)):
+            if isinstance(wanted, str) and wanted.upper() not in names:
                 raise ConfigError(
-                    f"{setting}: no listener has the name {wanted.upper()!r}; there are {', '.join(ours)}"
+                    f"{setting}: no listener has the name {wanted.upper()!r}; expected one of {', '.join(names)}"
                 )
 
     def _values_without_effect(self) -> list[str]:
-        idle = [name for name in self.items(REBALANCE_PROTOCOLS) if name not in SERVED_PROTOCOLS]
+        ignored = [name for name in self.items(REBALANCE_PROTOCOLS) if name not in SERVED_PROTOCOLS]
         return (
-            [f"{REBALANCE_PROTOCOLS}: not served here: {', '.join(idle)}"]
-            if idle and REBALANCE_PROTOCOLS in self.raw
+            [f"{REBALANCE_PROTOCOLS}: not supported: {', '.join(ignored)}"]
+            if ignored and REBALANCE_PROTOCOLS in self.raw
             else []
         )
 
-    def _take_advertised(self, protocols: Mapping[str, str]) -> None:
-        """What others are told, one for each listener; a host that binds any address becomes the empty one."""
-        told = {item.name: item for item in parse_listeners(ADVERTISED, self.items(ADVERTISED), protocols)}
+    def _parse_advertised(self, protocols: Mapping[str, str]) -> None:
+        """Determine each listener's advertised address. A wildcard host becomes the empty host."""
+        explicit = {item.name: item for item in parse_listeners(ADVERTISED, self.items(ADVERTISED), protocols)}
         controllers = {name.upper() for name in self.items("controller.listener.names")}
         names = {listener.name for listener in self.listeners} | controllers
-        for name, listener in told.items():
+        for name, listener in explicit.items():
             if name not in names:
                 raise ConfigError(f"{ADVERTISED}: {listener} has no listener of that name")
             if listener.binds_any_address:
-                raise ConfigError(f"{ADVERTISED}: nobody can connect to {listener}; name a host")
+                raise ConfigError(f"{ADVERTISED}: clients cannot connect to {listener}; specify a host")
 
         def advertised(listener: Listener) -> Listener:
-            return told.get(listener.name, listener._replace(host="") if listener.binds_any_address else listener)
+            return explicit.get(listener.name, listener._replace(host="") if listener.binds_any_address else listener)
 
         self.advertised_listeners = tuple(advertised(listener) for listener in self.listeners)
         self.controller_listeners = tuple(advertised(listener) for listener in self.controller_listeners)
 
-    def _check_together(self) -> None:
+    def _check_consistency(self) -> None:
         if "broker" not in self.items("process.roles"):
-            raise ConfigError("process.roles: a node that is a controller only cannot be served; add broker")
+            raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
         self.check_limits()
         self._check_topic_defaults()
         self._check_codec("offsets.topic.compression.codec")
@@ -334,16 +332,16 @@ class BrokerConfig:
             self._check_heartbeat(kind)
 
     def check_limits(self) -> None:
-        """Check limits that nothing could live with. Raises `ConfigError`."""
+        """Reject unusable limits. Raises `ConfigError`."""
         if not self.max_connections_per_ip_overrides and self.integer("max.connections.per.ip") == 0:
-            raise ConfigError(f"max.connections.per.ip: 0 lets nobody in unless {PER_IP_OVERRIDES} makes exceptions")
+            raise ConfigError(f"max.connections.per.ip: 0 refuses all connections; also set {PER_IP_OVERRIDES}")
         for name in ("log.retention.ms", "log.retention.minutes", "log.retention.hours"):
             value = self.explicit(name)
             if isinstance(value, int) and (value == 0 or value < -1):
                 raise ConfigError(f"{name}: {value} is neither -1 (no limit) nor above 0")
 
     def _check_topic_defaults(self) -> None:
-        """What is handed down to topics must be allowed there, though Kafka gives some of it no rule of its own."""
+        """Validate topic defaults with the topic's rules; Kafka has no broker-level rule for some of them."""
         for setting in TOPIC_SETTINGS.values():
             for name, factor in setting.synonyms:
                 value = self.explicit(name)
@@ -352,10 +350,10 @@ class BrokerConfig:
 
     def _check_codec(self, name: str) -> None:
         if not 0 <= self.integer(name) <= LAST_CODEC:
-            raise ConfigError(f"{name}: no codec has the number {self.integer(name)}")
+            raise ConfigError(f"{name}: unknown codec {self.integer(name)} (expected 0 to {LAST_CODEC})")
 
     def _check_heartbeat(self, kind: str) -> None:
-        """A member that is heard of less often than its session lasts would be expelled each time."""
+        """A heartbeat interval that reaches the session timeout would expire every member."""
         heartbeat, session = f"group.{kind}.heartbeat.interval.ms", f"group.{kind}.session.timeout.ms"
         if self.integer(heartbeat) >= self.integer(session):
             raise ConfigError(
@@ -367,10 +365,10 @@ class BrokerConfig:
             raise ConfigError(f"{smaller}: {self.integer(smaller)} is above {larger} ({self.integer(larger)})")
 
 
-def _refuse_unguarded(properties: Mapping[str, str]) -> None:
+def _reject_unsupported(properties: Mapping[str, str]) -> None:
     for name, reason in REFUSED.items():
         if properties.get(name, "").strip():
-            raise ConfigError(f"{name}: {reason}, and starting without would be less safe than asked")
+            raise ConfigError(f"{name}: {reason}; ignoring the setting would be less safe, so remove it to start")
 
 
 def _with_one_node_id(properties: Mapping[str, str]) -> dict[str, str]:
@@ -389,7 +387,7 @@ def _is_known(name: str) -> bool:
 
 
 def _unknown(name: str) -> str:
-    import difflib  # only a mistake pays for loading it
+    import difflib  # slow to import, and only needed for a typo
 
     near = difflib.get_close_matches(name, BROKER_SETTINGS, n=1, cutoff=0.85)
     hint = f"; did you mean {near[0]}?" if near else ""
@@ -397,18 +395,18 @@ def _unknown(name: str) -> str:
 
 
 def _without_effect(names: Iterable[str]) -> list[str]:
-    """One line for all known settings that do nothing here: a file made for Kafka has many."""
+    """Report all known settings without effect in one line, since a Kafka file has many."""
     names = [name for name in names if name not in PLAINLY_EFFECTIVE]
     if not names:
         return []
-    from ottla.config.documentation import has_effect  # hundreds of texts that a start without a file does not need
+    from ottla.config.documentation import has_effect  # large, and not needed without a configuration file
 
-    def is_idle(name: str) -> bool:
+    def is_ignored(name: str) -> bool:
         setting = broker_setting(name)
         if setting is None:
             return False
         is_for_all = name == setting.name or setting.name in LISTENER_SETTINGS
         return not is_for_all or not has_effect(Scope.BROKER, setting.name)
 
-    idle = [name for name in names if is_idle(name)]
-    return [f"without effect here: {', '.join(idle)}"] if idle else []
+    ignored = [name for name in names if is_ignored(name)]
+    return [f"without effect here: {', '.join(ignored)}"] if ignored else []

@@ -1,7 +1,6 @@
-"""Listeners as Kafka writes them: `NAME://host:port`, and what each name means for security.
+"""Parse Kafka's listener syntax, `NAME://host:port`, and the security protocol map.
 
-Parses and checks; opens nothing. A host may be empty (all addresses; for an advertised listener: whatever the machine
-is called, which only the server can know) and a port 0 (any free one).
+An empty host binds all addresses, or advertises the machine's host name. Port 0 selects a free port.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from typing import Final, NamedTuple
 from ottla.config.values import ConfigError
 
 SECURITY_PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
-"""Kafka's, by their numbers in the metadata."""
+"""Kafka's security protocols, indexed by their ids in the metadata log."""
 
 LITE: Final = "LITE"
 JAFKA: Final = "JAFKA"
 JAFKA_HTTP: Final = "JAFKA_HTTP"
 OTHER_DIALECTS: Final = (LITE, JAFKA, JAFKA_HTTP)
-"""What else may be spoken at a listener, in plain text. A listener of such a name needs no entry in the map."""
+"""Other wire protocols, all plaintext. A listener with one of these names needs no entry in the protocol map."""
 
 ANY_ADDRESS: Final = ("", "0.0.0.0", "::")
 MAX_PORT: Final = 65535
@@ -30,7 +29,7 @@ _FORM: Final = re.compile(
 
 
 class Listener(NamedTuple):
-    """One place to listen at, or to be reached at. `host` without brackets, `name` in capitals."""
+    """A bound or advertised endpoint. `name` is upper case and `host` has no brackets."""
 
     name: str
     host: str
@@ -47,12 +46,12 @@ class Listener(NamedTuple):
 
     @property
     def binds_any_address(self) -> bool:
-        """True when no single address is named, so that nobody can be told to come there."""
+        """True for a wildcard host, which cannot be advertised."""
         return self.host in ANY_ADDRESS
 
 
 def parse_protocol_map(text: str) -> dict[str, str]:
-    """Parse `listener.security.protocol.map`: names in capitals to security protocols. Raises `ConfigError`."""
+    """Parse `listener.security.protocol.map`, with upper-case names as keys. Raises `ConfigError`."""
     setting = "listener.security.protocol.map"
     protocols: dict[str, str] = {}
     for part in text.split(","):
@@ -62,9 +61,9 @@ def parse_protocol_map(text: str) -> dict[str, str]:
         if not name or not colon:
             raise ConfigError(f"{setting}: {part.strip()!r} is not of the form NAME:PROTOCOL")
         if protocol.upper() not in (*SECURITY_PROTOCOLS, *OTHER_DIALECTS):
-            raise ConfigError(f"{setting}: {protocol!r} is none of {', '.join(SECURITY_PROTOCOLS)}")
+            raise ConfigError(f"{setting}: {protocol!r} is not one of {', '.join(SECURITY_PROTOCOLS)}")
         if name.upper() in protocols:
-            raise ConfigError(f"{setting}: {name.upper()} stands twice")
+            raise ConfigError(f"{setting}: {name.upper()} appears twice")
         protocols[name.upper()] = protocol.upper()
     return protocols
 
@@ -72,24 +71,24 @@ def parse_protocol_map(text: str) -> dict[str, str]:
 def parse_listeners(setting: str, texts: Sequence[str], protocols: Mapping[str, str]) -> tuple[Listener, ...]:
     """Parse the items of `listeners` or `advertised.listeners`.
 
-    Raises `ConfigError` for a bad form, a name without a security protocol, a name that stands twice.
+    Raises `ConfigError` for invalid syntax, a duplicate name or a name without a security protocol.
     """
     listeners: list[Listener] = []
     for text in texts:
         listener = _parse_listener(setting, text, protocols)
         if any(other.name == listener.name for other in listeners):
-            raise ConfigError(f"{setting}: the name {listener.name} stands twice")
+            raise ConfigError(f"{setting}: the name {listener.name} appears twice")
         listeners.append(listener)
     return tuple(listeners)
 
 
 def check_ports(setting: str, listeners: Sequence[Listener]) -> None:
-    """Raise `ConfigError` when two listeners want the same port, other than 0, on addresses that overlap."""
+    """Raise `ConfigError` if two listeners use the same non-zero port on overlapping addresses."""
     for index, listener in enumerate(listeners):
         for other in listeners[:index]:
             overlap = listener.host == other.host or listener.binds_any_address or other.binds_any_address
             if listener.port != 0 and listener.port == other.port and overlap:
-                raise ConfigError(f"{setting}: {other} and {listener} want the same port")
+                raise ConfigError(f"{setting}: {other} and {listener} use the same port")
 
 
 def _parse_listener(setting: str, text: str, protocols: Mapping[str, str]) -> Listener:
@@ -101,6 +100,6 @@ def _parse_listener(setting: str, text: str, protocols: Mapping[str, str]) -> Li
     if not 0 <= port <= MAX_PORT:
         raise ConfigError(f"{setting}: {text!r} has no port between 0 and {MAX_PORT}")
     if name not in protocols:
-        raise ConfigError(f"{setting}: listener.security.protocol.map says nothing about {name}")
+        raise ConfigError(f"{setting}: listener.security.protocol.map has no entry for {name}")
     host = match["v6"] if match["v6"] is not None else match["host"]
     return Listener(name, host, port, protocols[name])

@@ -1,1 +1,1 @@
-"""Wire servers: each dialect turns its bytes into calls on `Broker` and the answers into its bytes."""
+"""Wire protocol servers. Each dialect decodes requests, calls `Broker` and encodes the responses."""

@@ -1,4 +1,4 @@
-"""Which dialect a listener speaks. One that is spoken nowhere is not imported, so that starts stay short."""
+"""Select the wire protocol of each listener. Unused protocols are not imported, to keep startup fast."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ class Dialects:
     __slots__ = ("_broker", "_jafka", "_jafka_logs", "_kafka")
 
     def __init__(self, broker: Broker, jafka_logs: Callable[[], ByteLogs]) -> None:
-        """`jafka_logs` gives what keeps logs in Jafka's form, and is asked where that is spoken."""
+        """`jafka_logs` returns the Jafka log store. It is called only if a Jafka listener is configured."""
         self._broker = broker
         self._jafka_logs = jafka_logs
         self._jafka: JafkaHandlers | None = None
         self._kafka = KafkaDialect(broker, broker.config.socket_request_max_bytes)
 
     def of(self, listener: Listener) -> Dialect:
-        """Return what is spoken at a listener."""
+        """Return the dialect of a listener."""
         if listener.security_protocol == LITE:
             return self._lite(listener)
         if listener.security_protocol in (JAFKA, JAFKA_HTTP):

@@ -1,12 +1,11 @@
-"""Who may connect now, who waits, and who is refused: `max.connections` and its relatives.
+"""Enforce `max.connections` and the related connection limits, with Kafka's rules.
 
-Kafka's rules. Where the broker or a listener has all the connections it takes, or takes them faster than it should
-(`max.connection.creation.rate`, KIP-612), newcomers wait in order, connected but unheard, until there is room; so many
-of them as `socket.listen.backlog.size` says, the others are refused. An address that has its share
-(`max.connections.per.ip` and its exceptions) is refused. Where brokers have a listener of their own
-(`inter.broker.listener.name`), room is made for it: the connection elsewhere that was silent for longest goes.
+When the broker or a listener is full, or exceeds `max.connection.creation.rate` (KIP-612), new connections wait unread
+in arrival order. At most `socket.listen.backlog.size` wait; the rest are refused. An address that has reached
+`max.connections.per.ip` or its override is refused. A connection to a separate inter-broker listener evicts the least
+recently active connection of another listener.
 
-Limits may change at any time and count for those that come or wait; nobody is put out for them. Opens no sockets.
+Changed limits apply to new and waiting connections only. This module opens no sockets.
 """
 
 from __future__ import annotations
@@ -26,197 +25,195 @@ UNLIMITED: Final = INT32_MAX
 
 IPV4_BYTES: Final = 4
 MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
-"""What stands before the bytes of an IPv4 address where it is written as one of IPv6."""
+"""The prefix of an IPv4-mapped IPv6 address."""
 
 Resolver = Callable[[str, Callable[[Sequence[str]], None]], None]
-"""Looks a host name up and hands its addresses over, later and on the loop; none where there are none."""
+"""Resolves a host name and later passes its addresses, possibly none, to a callback on the event loop."""
 
 
-class Visitor(Protocol):
-    """Somebody who connected to a listener."""
+class GatedConnection(Protocol):
+    """A connection that is subject to the limits."""
 
     @property
     def listener_name(self) -> str: ...
 
     @property
     def host(self) -> str:
-        """Where the visitor comes from: an address in its usual form."""
+        """The peer's canonical IP address."""
 
     @property
     def last_active(self) -> float:
-        """When the visitor was heard last, on the clock's monotonic scale."""
+        """The monotonic time of the last activity."""
 
     def enter(self) -> None:
-        """There is room: begin to listen."""
+        """Start serving the admitted connection."""
 
     def refuse(self) -> None:
-        """There is none: hang up. The gate has forgotten the visitor already, or never knew it."""
+        """Close the connection. The gate no longer tracks it."""
 
 
 class CreationRate:
-    """How fast connections may come: a mean rate, with what was saved up in the last seconds spent at once."""
+    """A token bucket that limits the mean connection rate and allows short bursts."""
 
-    __slots__ = ("_per_second", "_saved_seconds", "_spent_until")
+    __slots__ = ("_burst_seconds", "_per_second", "_spent_until")
 
-    def __init__(self, per_second: int, saved_seconds: float) -> None:
+    def __init__(self, per_second: int, burst_seconds: float) -> None:
         self._per_second = per_second
-        self._saved_seconds = saved_seconds
+        self._burst_seconds = burst_seconds
         self._spent_until = 0.0
 
     def free_at(self, now: float) -> float:
-        """When one may come: `now`, later, or never (infinity)."""
+        """Return the earliest time for the next connection: `now`, later, or infinity."""
         if self._per_second >= UNLIMITED:
             return now
         if self._per_second == 0:
             return float("inf")
-        return max(now, self._spent_until - self._saved_seconds + 1 / self._per_second)
+        return max(now, self._spent_until - self._burst_seconds + 1 / self._per_second)
 
     def take(self, now: float) -> None:
-        """One came."""
+        """Record one connection."""
         if 0 < self._per_second < UNLIMITED:
             self._spent_until = max(self._spent_until, now) + 1 / self._per_second
 
     def change(self, per_second: int) -> None:
-        """Use another rate from now on."""
+        """Change the rate."""
         self._per_second = per_second
 
 
-class _Side:
-    """One listener: who is in, who waits, and its own limits."""
+class _ListenerSlots:
+    """The admitted and waiting connections of one listener, and its limits."""
 
-    __slots__ = ("inside", "limit", "rate", "waiting")
+    __slots__ = ("admitted", "limit", "rate", "waiting")
 
-    def __init__(self, saved_seconds: float) -> None:
-        self.inside: set[Visitor] = set()
-        self.waiting: deque[Visitor] = deque()
+    def __init__(self, burst_seconds: float) -> None:
+        self.admitted: set[GatedConnection] = set()
+        self.waiting: deque[GatedConnection] = deque()
         self.limit = UNLIMITED
-        self.rate = CreationRate(UNLIMITED, saved_seconds)
+        self.rate = CreationRate(UNLIMITED, burst_seconds)
 
 
 class ConnectionGate:
-    """Lets visitors of all listeners in. `configure` comes first, and again whenever the limits changed."""
+    """Admits connections for all listeners. Call `configure` whenever the limits change."""
 
     def __init__(self, config: BrokerConfig, timers: Timers, clock: Clock, resolve: Resolver) -> None:
         self._resolve = resolve
         self._timers = timers
         self._clock = clock
         self._timer: Timer | None = None
-        self._waiting_at_most = config.integer("socket.listen.backlog.size")
-        saved_seconds = (config.integer("quota.window.num") - 1) * config.integer("quota.window.size.seconds")
-        self._sides = {listener.name: _Side(float(saved_seconds)) for listener in config.listeners}
+        self._max_waiting = config.integer("socket.listen.backlog.size")
+        burst_seconds = (config.integer("quota.window.num") - 1) * config.integer("quota.window.size.seconds")
+        self._slots = {listener.name: _ListenerSlots(float(burst_seconds)) for listener in config.listeners}
         own_name = config.text("inter.broker.listener.name") or config.text("security.inter.broker.protocol") or ""
-        self._always_open = own_name.upper() if len(self._sides) > 1 else None
+        self._inter_broker_listener = own_name.upper() if len(self._slots) > 1 else None
         self._limit = UNLIMITED
-        self._rate = CreationRate(UNLIMITED, float(saved_seconds))
+        self._rate = CreationRate(UNLIMITED, float(burst_seconds))
         self._per_host_limit = UNLIMITED
-        self._exceptions: dict[str, int] = {}
+        self._overrides: dict[str, int] = {}
         self._per_host: Counter[str] = Counter()
         self.configure(config)
 
     @property
     def connection_count(self) -> int:
-        """Visitors who were let in and have not left."""
-        return sum(len(side.inside) for side in self._sides.values())
+        """The number of admitted connections."""
+        return sum(len(slots.admitted) for slots in self._slots.values())
 
     def configure(self, config: BrokerConfig) -> None:
-        """Use these limits from now on."""
+        """Apply the limits in `config`."""
         self._limit = config.integer("max.connections")
         self._rate.change(config.integer("max.connection.creation.rate"))
         self._per_host_limit = config.integer("max.connections.per.ip")
-        self._exceptions = exceptions = {}
+        self._overrides = overrides = {}
         for host, limit in config.max_connections_per_ip_overrides.items():
-            exceptions[usual_form(host)] = limit
+            overrides[canonical_address(host)] = limit
             if packed_address(host) is None:
-                self._resolve(host, partial(_except, exceptions, limit))
-        for name, side in self._sides.items():
-            side.limit = config.listener_integer(name, "max.connections")
-            side.rate.change(config.listener_integer(name, "max.connection.creation.rate"))
-        self._let_in()
+                self._resolve(host, partial(_add_overrides, overrides, limit))
+        for name, slots in self._slots.items():
+            slots.limit = config.listener_integer(name, "max.connections")
+            slots.rate.change(config.listener_integer(name, "max.connection.creation.rate"))
+        self._admit_waiting()
 
-    def arrive(self, visitor: Visitor) -> None:
-        """Let somebody in, now or when there is room, or refuse."""
-        side = self._sides[visitor.listener_name]
-        if len(side.waiting) >= self._waiting_at_most:
-            visitor.refuse()
+    def arrive(self, connection: GatedConnection) -> None:
+        """Admit, queue or refuse a new connection."""
+        slots = self._slots[connection.listener_name]
+        if len(slots.waiting) >= self._max_waiting:
+            connection.refuse()
             return
-        side.waiting.append(visitor)
-        self._let_in()
+        slots.waiting.append(connection)
+        self._admit_waiting()
 
-    def leave(self, visitor: Visitor) -> None:
-        """Somebody has gone, from within or while waiting; for whoever was refused nothing happens."""
-        side = self._sides[visitor.listener_name]
-        if visitor in side.inside:
-            self._forget(visitor)
-            self._let_in()
-        elif visitor in side.waiting:
-            side.waiting.remove(visitor)
+    def leave(self, connection: GatedConnection) -> None:
+        """Release the slot of a closed connection. Does nothing for a refused one."""
+        slots = self._slots[connection.listener_name]
+        if connection in slots.admitted:
+            self._release(connection)
+            self._admit_waiting()
+        elif connection in slots.waiting:
+            slots.waiting.remove(connection)
 
-    # -- deciding -------------------------------------------------------------------------------------------------
-
-    def _let_in(self) -> None:
-        """Let in whoever there is room for, each listener's visitors in their order."""
-        next_look = float("inf")
-        for name, side in self._sides.items():
-            while side.waiting:
+    def _admit_waiting(self) -> None:
+        """Admit as many waiting connections as the limits allow, in arrival order per listener."""
+        retry_at = float("inf")
+        for name, slots in self._slots.items():
+            while slots.waiting:
                 now = self._clock.monotonic()
-                free_at = max(self._rate.free_at(now), side.rate.free_at(now))
+                free_at = max(self._rate.free_at(now), slots.rate.free_at(now))
                 if free_at > now:
-                    next_look = min(next_look, free_at)
+                    retry_at = min(retry_at, free_at)
                     break
-                if not self._has_room(name, side):
+                if not self._has_capacity(name, slots):
                     break
-                self._take(side, side.waiting.popleft(), now)
-        self._look_again_at(next_look)
+                self._admit(slots, slots.waiting.popleft(), now)
+        self._retry_at(retry_at)
 
-    def _has_room(self, name: str, side: _Side) -> bool:
-        """Whether one more may enter; for brokers' own listener room is made."""
-        if len(side.inside) >= side.limit:
+    def _has_capacity(self, name: str, slots: _ListenerSlots) -> bool:
+        """Return whether a slot is free. The inter-broker listener evicts a connection to get one."""
+        if len(slots.admitted) >= slots.limit:
             return False
-        return self.connection_count < self._limit or (name == self._always_open and self._make_room(name))
+        return self.connection_count < self._limit or (name == self._inter_broker_listener and self._evict_for(name))
 
-    def _make_room(self, name: str) -> bool:
-        """Put out the visitor of another listener who was silent for longest."""
-        others = [visitor for other, side in self._sides.items() if other != name for visitor in side.inside]
+    def _evict_for(self, name: str) -> bool:
+        """Close the least recently active connection of another listener."""
+        others = [connection for other, slots in self._slots.items() if other != name for connection in slots.admitted]
         if not others:
             return False
-        silent = min(others, key=lambda visitor: visitor.last_active)
-        self._forget(silent)
-        silent.refuse()
+        idlest = min(others, key=lambda connection: connection.last_active)
+        self._release(idlest)
+        idlest.refuse()
         return True
 
-    def _forget(self, visitor: Visitor) -> None:
-        self._sides[visitor.listener_name].inside.remove(visitor)
-        self._per_host[visitor.host] -= 1
-        if not self._per_host[visitor.host]:
-            del self._per_host[visitor.host]
+    def _release(self, connection: GatedConnection) -> None:
+        self._slots[connection.listener_name].admitted.remove(connection)
+        self._per_host[connection.host] -= 1
+        if not self._per_host[connection.host]:
+            del self._per_host[connection.host]
 
-    def _take(self, side: _Side, visitor: Visitor, now: float) -> None:
+    def _admit(self, slots: _ListenerSlots, connection: GatedConnection, now: float) -> None:
         self._rate.take(now)
-        side.rate.take(now)
-        host = visitor.host
-        if self._per_host[host] >= self._exceptions.get(host, self._per_host_limit):
-            visitor.refuse()
+        slots.rate.take(now)
+        host = connection.host
+        if self._per_host[host] >= self._overrides.get(host, self._per_host_limit):
+            connection.refuse()
             return
         self._per_host[host] += 1
-        side.inside.add(visitor)
-        visitor.enter()
+        slots.admitted.add(connection)
+        connection.enter()
 
-    def _look_again_at(self, deadline: float) -> None:
+    def _retry_at(self, deadline: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if deadline != float("inf"):
-            self._timer = self._timers.call_at(deadline, self._let_in)
+            self._timer = self._timers.call_at(deadline, self._admit_waiting)
 
 
-def _except(exceptions: dict[str, int], limit: int, addresses: Sequence[str]) -> None:
-    """A name was resolved, perhaps after the exceptions were replaced."""
+def _add_overrides(overrides: dict[str, int], limit: int, addresses: Sequence[str]) -> None:
+    """Apply an override to resolved addresses. `overrides` may be obsolete by now, which is harmless."""
     for address in addresses:
-        exceptions.setdefault(usual_form(address), limit)
+        overrides.setdefault(canonical_address(address), limit)
 
 
 def packed_address(host: str) -> bytes | None:
-    """The 4 or 16 bytes of an address; None for a name."""
+    """Return the 4 or 16 bytes of an IP address, or None for a host name."""
     address = host.partition("%")[0]
     for family in (socket.AF_INET, socket.AF_INET6):
         with suppress(OSError):
@@ -224,8 +221,8 @@ def packed_address(host: str) -> bytes | None:
     return None
 
 
-def usual_form(host: str) -> str:
-    """The one text for an address that may be written in several ways; a name stays as it is."""
+def canonical_address(host: str) -> str:
+    """Return the canonical text of an IP address. A host name is returned unchanged."""
     packed = packed_address(host)
     if packed is None:
         return host

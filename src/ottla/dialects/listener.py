@@ -1,8 +1,7 @@
-"""Where connections come in: accepts them, ends those that say nothing for long, and drains at the end.
+"""Accept connections, close idle ones, and drain them at shutdown.
 
-Knows no dialect. Who is let in, and when, the `ConnectionGate` decides. One timer watches the idle connections of all
-listeners together (connections.max.idle.ms): it is set to the moment when the one that is silent for longest would be
-over its time, so that nothing ticks.
+Independent of the wire protocol. `ConnectionGate` decides which connections are admitted. One timer, set to the
+earliest expiry, enforces `connections.max.idle.ms` for all listeners.
 """
 
 from __future__ import annotations
@@ -16,44 +15,45 @@ from typing import Final, NamedTuple, Self
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import Value
-from ottla.dialects.connection_gate import IPV4_BYTES, ConnectionGate, packed_address, usual_form
+from ottla.dialects.connection_gate import IPV4_BYTES, ConnectionGate, canonical_address, packed_address
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
 
-ROOMY_BACKLOG: Final = 1024
+DEFAULT_BACKLOG: Final = 1024
 ANY_ADDRESS: Final = ("", "::")
-"""Hosts that mean every address of this machine. By one socket, as in Kafka: loops would make one for each family, and
-with port 0 give them different ports."""
+"""Wildcard hosts. They use one dual-stack socket, as in Kafka: the event loop would create one socket per address
+family, and with port 0 each would get a different port.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class SocketSettings(NamedTuple):
-    """What the system is told about a listener's sockets. Buffers are in bytes, None leaves them to the system."""
+    """Options of a listener's sockets. Buffer sizes are in bytes; None keeps the system default."""
 
-    backlog: int = ROOMY_BACKLOG
+    backlog: int = DEFAULT_BACKLOG
     send_buffer: int | None = None
     receive_buffer: int | None = None
 
     @classmethod
     def from_config(cls, config: BrokerConfig) -> Self:
-        """Take what was set, and not Kafka's defaults: buffers of 100 KiB make large fetches slower than the system's,
-        which grow, and in a burst of more than 50 connections some would have to try again after a second.
+        """Use explicit settings only. Kafka's default buffers of 100 KiB slow down large fetches, and its backlog of 50
+        makes part of a larger burst of connections retry after a second.
         """
         return cls(
-            _told(config.explicit("socket.listen.backlog.size")) or ROOMY_BACKLOG,
-            _told(config.explicit("socket.send.buffer.bytes")),
-            _told(config.explicit("socket.receive.buffer.bytes")),
+            _non_negative(config.explicit("socket.listen.backlog.size")) or DEFAULT_BACKLOG,
+            _non_negative(config.explicit("socket.send.buffer.bytes")),
+            _non_negative(config.explicit("socket.receive.buffer.bytes")),
         )
 
 
-def _told(value: Value) -> int | None:
+def _non_negative(value: Value) -> int | None:
     return value if isinstance(value, int) and value >= 0 else None
 
 
 class IdleConnections:
-    """Ends connections over which nothing went for `max_idle_seconds`. One timer serves all of them."""
+    """Closes connections that have been idle for `max_idle_seconds`, using a single timer."""
 
     __slots__ = ("_clock", "_max_idle_seconds", "_streams", "_timer", "_timers")
 
@@ -68,16 +68,16 @@ class IdleConnections:
         """Watch a new connection."""
         self._streams.add(stream)
         if self._timer is None and self._max_idle_seconds > 0:
-            self._timer = self._timers.call_at(stream.last_active + self._max_idle_seconds, self._end_idle)
+            self._timer = self._timers.call_at(stream.last_active + self._max_idle_seconds, self._close_idle)
 
     def remove(self, stream: Stream) -> None:
-        """A connection is gone. Without any left no timer runs."""
+        """Stop watching a connection. The timer is cancelled with the last one."""
         self._streams.discard(stream)
         if not self._streams and self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _end_idle(self) -> None:
+    def _close_idle(self) -> None:
         over = self._clock.monotonic() - self._max_idle_seconds
         for stream in [stream for stream in self._streams if stream.last_active <= over]:
             self._streams.discard(stream)
@@ -85,11 +85,11 @@ class IdleConnections:
         self._timer = None
         if self._streams:
             oldest = min(stream.last_active for stream in self._streams)
-            self._timer = self._timers.call_at(oldest + self._max_idle_seconds, self._end_idle)
+            self._timer = self._timers.call_at(oldest + self._max_idle_seconds, self._close_idle)
 
 
 class HostNames:
-    """Looks host names up on another thread: the gate's `Resolver`."""
+    """The gate's `Resolver`: resolves host names on a worker thread."""
 
     __slots__ = ("_offload",)
 
@@ -104,21 +104,21 @@ class HostNames:
 
         def done(error: BaseException | None) -> None:
             if error is not None:
-                _log.warning("a host name has no address", extra={"host": host})
+                _log.warning("cannot resolve host name", extra={"host": host})
             then(addresses)
 
         self._offload.submit(look_up, done)
 
 
 class Connection:
-    """One connection of a listener, from its arrival to its end: the gate's `Visitor`."""
+    """One accepted connection, as `ConnectionGate` sees it."""
 
     __slots__ = ("_listener", "_port", "_stream", "host")
 
     def __init__(self, listener: Listener, stream: Stream, host: str, port: int) -> None:
         self._listener = listener
         self._stream = stream
-        self.host = usual_form(host)
+        self.host = canonical_address(host)
         self._port = port
 
     @property
@@ -133,12 +133,12 @@ class Connection:
         self._listener.begin(self._stream, Peer(self._listener.name, self.host, self._port))
 
     def refuse(self) -> None:
-        _log.warning("connection refused: too many", extra={"listener": self._listener.name, "peer": self.host})
+        _log.warning("connection refused: limit reached", extra={"listener": self._listener.name, "peer": self.host})
         self._stream.abort()
 
 
 class Listener:
-    """One address at which one dialect is spoken."""
+    """A listening address that serves one wire protocol."""
 
     def __init__(
         self,
@@ -162,16 +162,16 @@ class Listener:
         self._socket_settings = sockets
         self._server: asyncio.Server | None = None
         self._connections: dict[Stream, Connection] = {}  # in order of arrival
-        self._all_gone = asyncio.Event()
-        self._all_gone.set()
+        self._all_closed = asyncio.Event()
+        self._all_closed.set()
 
     @property
     def connection_count(self) -> int:
-        """Connections that stand, those included that still wait to be let in."""
+        """The number of open connections, including those waiting for admission."""
         return len(self._connections)
 
     async def bind(self, host: str, port: int) -> None:
-        """Take the address without accepting yet; `host` and `port` are then the real ones. Raises `OSError`."""
+        """Bind without accepting connections, and set `host` and `port` to the bound address. Raises `OSError`."""
         loop = asyncio.get_running_loop()
         backlog = self._socket_settings.backlog
         bound = _bind_address(host, port)
@@ -181,60 +181,66 @@ class Listener:
             self._server = await loop.create_server(
                 self._new_stream, host or None, port, backlog=backlog, start_serving=False
             )
-        for listening in self._server.sockets:  # those that it accepts have the same buffers
-            _size_buffers(listening, self._socket_settings)
+        for listening in self._server.sockets:
+            _set_options(listening, self._socket_settings)
         self.host, self.port = self._server.sockets[0].getsockname()[:2]
 
     async def start(self) -> None:
-        """Accept connections from now on."""
+        """Start accepting connections. Raises `OSError` if another process listens on the port."""
         assert self._server is not None
+        for bound in self._server.sockets:
+            # Two processes can bind one port until either listens, and uvloop discards the error of its own listen().
+            with socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate:
+                duplicate.listen(self._socket_settings.backlog)
         await self._server.start_serving()
 
     def stop_accepting(self) -> None:
-        """Give the address up; connections that stand go on."""
+        """Close the listening sockets. Open connections are unaffected."""
         if self._server is not None:
             self._server.close()
 
     async def drain(self, seconds: float) -> None:
-        """Let every session answer what it was asked, then close; whoever is not done in time is cut off."""
+        """Let sessions finish their pending requests, and abort those that take longer than `seconds`."""
         for stream in list(self._connections):
             if stream.session is None:
                 stream.abort()
             else:
                 stream.session.finish()
         try:
-            await asyncio.wait_for(self._all_gone.wait(), seconds)
+            await asyncio.wait_for(self._all_closed.wait(), seconds)
         except TimeoutError:
             for stream in list(self._connections):
                 stream.abort()
-            await self._all_gone.wait()
+            await self._all_closed.wait()
 
     def begin(self, stream: Stream, peer: Peer) -> None:
-        """Listen to a connection that was let in."""
+        """Start serving an admitted connection."""
         self._idle.add(stream)
         stream.begin(self._dialect.connect(stream, peer))
 
     def _new_stream(self) -> Stream:
-        return Stream(self._arrive, self._forget, self._offload, self._clock)
+        return Stream(self._on_accepted, self._on_closed, self._offload, self._clock)
 
-    def _arrive(self, stream: Stream, transport: asyncio.Transport) -> None:
+    def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
         host, port = (transport.get_extra_info("peername") or ("", 0))[:2]
         connection = self._connections[stream] = Connection(self, stream, host, port)
-        self._all_gone.clear()
+        self._all_closed.clear()
         self._gate.arrive(connection)
 
-    def _forget(self, stream: Stream) -> None:
+    def _on_closed(self, stream: Stream) -> None:
         connection = self._connections.pop(stream, None)
         if connection is None:
             return
         self._idle.remove(stream)
         self._gate.leave(connection)
         if not self._connections:
-            self._all_gone.set()
+            self._all_closed.set()
 
 
-def _size_buffers(bound: socket.socket, settings: SocketSettings) -> None:
-    """Before it listens: a connection's window is agreed upon as it comes. Raises `OSError`."""
+def _set_options(bound: socket.socket, settings: SocketSettings) -> None:
+    """Set the options that accepted sockets inherit. Must precede `listen`, which fixes the TCP window scale."""
+    bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if settings.send_buffer is not None:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, settings.send_buffer)
     if settings.receive_buffer is not None:
@@ -242,10 +248,10 @@ def _size_buffers(bound: socket.socket, settings: SocketSettings) -> None:
 
 
 def _bind_address(host: str, port: int) -> socket.socket | None:
-    """Bind where it is plain what to bind: to an address, or to every one, which IPv6 and IPv4 peers can connect to.
+    """Bind to an IP address or the dual-stack wildcard. Raises `OSError`.
 
-    None for a name, which may have several addresses: the loop looks it up, and makes a socket for each. It would look
-    an address up, too, with all that Python knows about names in other scripts. Raises `OSError`.
+    Returns None for a host name, which the event loop resolves and binds. IP addresses bypass the loop because its
+    resolver imports the IDNA codec, which slows startup.
     """
     is_any = host in ANY_ADDRESS and socket.has_dualstack_ipv6()
     packed = packed_address("::" if is_any else host)

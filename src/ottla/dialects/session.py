@@ -1,7 +1,7 @@
-"""What a dialect gives the listener, and what it gets.
+"""The interfaces between a listener and a wire protocol.
 
-A `Dialect` makes a `Session` for each connection. The session says where received bytes go, and is told when they came;
-what it wants to say it writes to its `Channel`. Neither knows sockets: that is the stream's alone.
+A `Dialect` creates one `Session` per connection. The session supplies receive buffers, is notified of received bytes
+and writes responses to its `Channel`. Only `Stream` touches the socket.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import NamedTuple, Protocol
 from ottla.engine import FileSpan
 
 Part = bytes | memoryview | FileSpan
-"""A piece of output. Spans are released by the channel, sent or not; other memory must stay as it is once written."""
+"""A piece of output. The channel releases spans, sent or not. Memory must not be modified after it is written."""
 
 
 class Peer(NamedTuple):
-    """Who is at the other end, and through which listener it came."""
+    """The remote end of a connection and the listener that accepted it."""
 
     listener_name: str
     host: str
@@ -24,17 +24,17 @@ class Peer(NamedTuple):
 
 
 class Channel(Protocol):
-    """What carries a session's bytes to its peer."""
+    """The transport of a session."""
 
     @property
     def is_congested(self) -> bool:
-        """True while earlier output has not left: whoever can wait should, until `Session.resume` is called."""
+        """True while earlier output is unsent. The session should wait for `Session.resume`."""
 
     def write(self, data: bytes) -> None:
-        """Send bytes after all that was written before."""
+        """Queue bytes for sending."""
 
     def write_parts(self, parts: Sequence[Part]) -> None:
-        """Send parts in order after all that was written before."""
+        """Queue parts for sending, in order."""
 
     def pause_reading(self) -> None:
         """Receive nothing until `resume_reading`."""
@@ -42,36 +42,36 @@ class Channel(Protocol):
     def resume_reading(self) -> None: ...
 
     def close(self) -> None:
-        """End the connection once all output has left."""
+        """Close the connection after all output is sent."""
 
     def abort(self) -> None:
-        """End the connection now."""
+        """Close the connection immediately."""
 
 
 class Session(Protocol):
-    """One connection's side of a conversation."""
+    """The protocol state of one connection."""
 
     def get_buffer(self) -> memoryview:
-        """Where the next bytes go; never empty."""
+        """Return a non-empty buffer for the next received bytes."""
 
     def received(self, received_bytes: int) -> None:
-        """So many bytes were written to what `get_buffer` returned."""
+        """Process the bytes written to the buffer from `get_buffer`."""
 
     def ended(self) -> bool:
-        """The peer ended its sending. True to go on, until `close`, for an answer that is due; else all ends."""
+        """Handle the peer's EOF. Return True to keep the connection open until `close`, for pending responses."""
 
     def resume(self) -> None:
-        """The channel is not congested any more."""
+        """Continue after congestion has cleared."""
 
     def finish(self) -> None:
-        """The server is about to stop: answer what was asked, take nothing new, then close."""
+        """Shut down: complete pending requests, accept no new ones, then close."""
 
     def lost(self) -> None:
-        """The connection is gone: nothing can be sent any more."""
+        """Release resources after the connection has closed."""
 
 
 class Dialect(Protocol):
-    """A wire protocol that is served."""
+    """The server side of a wire protocol."""
 
     def connect(self, channel: Channel, peer: Peer) -> Session:
-        """A connection was accepted."""
+        """Create the session of an accepted connection."""

@@ -1,15 +1,14 @@
-"""One connection: socket bytes to a session, and a session's parts to the socket.
+"""Move bytes between a socket and a session.
 
-The only module that touches a socket. It alone chooses how output leaves:
+This is the only module that does socket I/O. It chooses how output is sent:
 
-* small parts are joined into one write;
-* a large span of a file goes by `sendfile` from the page cache to the socket, as long as the transport holds nothing
-  back. When the socket is full, one copied chunk goes through the transport, whose `resume_writing` then tells when to
-  go on;
-* a span that is not in the page cache is read once on another thread first, so that no disk holds up the loop.
+* Small parts are joined into one write.
+* A large file span is sent with `sendfile` while the transport's buffer is empty. When the socket is full, one copied
+  chunk goes through the transport, so that `resume_writing` signals when to continue.
+* A span that is not in the page cache is first read on a worker thread, so the disk never blocks the loop.
 
-Output is bounded: the transport is told to hold back nothing willingly, so a reader that is slow costs what could not
-be sent of one answer plus the spans, not the bytes, of what follows; meanwhile the session is told `is_congested`.
+The transport's high-water mark is zero. A slow reader therefore costs the unsent part of one response plus references
+to later spans, and the session sees `is_congested` meanwhile.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ from ottla.dialects.session import Part, Session
 from ottla.engine import FileSpan, Offload
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
-"""Below it one read and one joined write are cheaper than two calls."""
+"""Smaller spans are cheaper to read and join into one write."""
 CHUNK_BYTES: Final = 64 * 1024
 WARM_BYTES: Final = 1024 * 1024
 EARLY_BYTES: Final = 4096
 
 
 class Stream(asyncio.BufferedProtocol):
-    """The channel of one connection. `connect` is told that it stands, and calls `begin` or `abort`, now or later."""
+    """The `Channel` of one connection. The `connect` callback must eventually call `begin` or `abort`."""
 
     __slots__ = (
         "_clock",
@@ -69,20 +68,20 @@ class Stream(asyncio.BufferedProtocol):
         self._clock = clock
         self._transport: asyncio.Transport | None = None
         self._session: Session | None = None
-        self._early = bytearray()  # what came before the session
+        self._early = bytearray()  # received before admission
         self._socket_fd = -1
         self._queue: deque[Part] = deque()
-        self._sending: FileSpan | None = None  # a span of which a beginning was sent
+        self._sending: FileSpan | None = None  # partly sent
         self._position = 0
         self._left = 0
-        self._ready: FileSpan | None = None  # a span whose pages were there: sent now even if they went again
+        self._ready: FileSpan | None = None  # passed the page cache check, which is not repeated
         self._is_paused = False
         self._is_warming = False
         self._is_reading = True
         self._is_closing = False
         self._is_lost = False
         self.last_active = clock.monotonic()
-        """When bytes last came or went, in seconds of the clock's monotonic scale."""
+        """The monotonic time of the last read or write."""
 
     # -- what the transport calls ---------------------------------------------------------------------------------
 
@@ -100,7 +99,7 @@ class Stream(asyncio.BufferedProtocol):
         return self._session.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._session is None:  # must wait: keep the first bytes, and leave the others where they are
+        if self._session is None:  # not admitted yet: keep these bytes and leave the rest in the socket
             self._early = self._early[:nbytes]
             self.pause_reading()
             return
@@ -108,7 +107,7 @@ class Stream(asyncio.BufferedProtocol):
         self._session.received(nbytes)
 
     def eof_received(self) -> bool:
-        """The peer ended its sending: whether it may still want to hear something is the session's to know."""
+        """Let the session decide whether a half-closed connection stays open."""
         return self._session is not None and not self._is_closing and self._session.ended()
 
     def pause_writing(self) -> None:
@@ -128,7 +127,7 @@ class Stream(asyncio.BufferedProtocol):
     # -- what the listener calls ----------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> None:
-        """Carry this session from now on."""
+        """Attach the session and pass it any bytes received so far."""
         self._session = session
         self.last_active = self._clock.monotonic()
         self.resume_reading()
@@ -151,14 +150,14 @@ class Stream(asyncio.BufferedProtocol):
         return self._session
 
     def write(self, data: bytes) -> None:
-        """Send bytes after all that was written before."""
+        """Queue bytes for sending."""
         if self._is_paused or self._is_warming or self._queue:
             self._queue.append(data)
         elif self._transport is not None and not self._is_closing:
             self._transport.write(data)
 
     def write_parts(self, parts: Sequence[Part]) -> None:
-        """Send parts in order after all that was written before; spans are released in any case."""
+        """Queue parts for sending, in order. Spans are released even if they are never sent."""
         if self._is_lost or self._is_closing:
             _release(parts)
             return
@@ -177,7 +176,7 @@ class Stream(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def close(self) -> None:
-        """End the connection once all output has left."""
+        """Close the connection after all output is sent."""
         self._is_closing = True
         if self.is_congested:
             self.pause_reading()
@@ -185,7 +184,7 @@ class Stream(asyncio.BufferedProtocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """End the connection now."""
+        """Close the connection immediately."""
         self._is_closing = True
         if self._transport is not None:
             self._transport.abort()
@@ -193,7 +192,7 @@ class Stream(asyncio.BufferedProtocol):
     # -- sending --------------------------------------------------------------------------------------------------
 
     def _pump(self) -> None:
-        """Send on what waits; when all has left, tell the session or close."""
+        """Continue sending. When the queue is empty, resume the session or close."""
         if self._is_lost or self._is_warming:
             return
         self.last_active = self._clock.monotonic()
@@ -230,7 +229,7 @@ class Stream(asyncio.BufferedProtocol):
             if gathered:
                 self._write(gathered)
                 gathered = []
-                continue  # look again whether the socket took it
+                continue  # the write may have filled the socket
             if not self._send_file(part):
                 return
             queue.popleft()
@@ -253,13 +252,13 @@ class Stream(asyncio.BufferedProtocol):
             self._left = span.size_bytes
         file_descriptor = span.file_descriptor
         while self._left:
-            if transport.is_closing():  # its descriptor may belong to another connection any moment
+            if transport.is_closing():  # its descriptor may be reused by another connection
                 return False
             sent = 0
             if not transport.get_write_buffer_size():
                 try:
                     sent = os.sendfile(self._socket_fd, file_descriptor, self._position, self._left)
-                    if not sent:  # the file is shorter than the span: the answer cannot be completed
+                    if not sent:  # the file is shorter than the span, so the response cannot be completed
                         self.abort()
                         return False
                 except BlockingIOError:
@@ -280,7 +279,7 @@ class Stream(asyncio.BufferedProtocol):
         return True
 
     def _warm(self, span: FileSpan) -> None:
-        """Bring a span's pages into memory on another thread, then go on."""
+        """Load a span into the page cache on a worker thread, then continue sending."""
         self._is_warming = True
         file_descriptor, position, size_bytes = span.file_descriptor, span.position, span.size_bytes
 
@@ -306,7 +305,7 @@ class Stream(asyncio.BufferedProtocol):
         self._offload.submit(read, done)
 
     def _release_all(self) -> None:
-        """Give back the spans that will not be sent. One that a thread is reading is given back when it is done."""
+        """Release unsent spans. A span that a thread is reading is released when the read finishes."""
         queue, self._queue = self._queue, deque()
         if self._is_warming:
             queue.popleft()

@@ -1,0 +1,46 @@
+"""Listening sockets behave the same on both event loops."""
+
+import asyncio
+import socket
+
+import pytest
+import uvloop
+
+from ottla.dialects.listener import Listener
+from ottla.server import StartError
+from ottla.testing.cluster import running_broker
+
+pytestmark = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+
+
+def test_startup_fails_if_another_process_listens_first(run, monkeypatch):
+    start = Listener.start
+
+    async def lose_the_race(listener):
+        with socket.create_server((listener.host, listener.port)):
+            await start(listener)
+
+    async def main():
+        with pytest.raises(StartError, match="in use"):
+            async with running_broker():
+                pass
+
+    monkeypatch.setattr(Listener, "start", lose_the_race)
+    run(main())
+
+
+def test_accepted_sockets_have_nodelay_and_keepalive(run, monkeypatch):
+    async def main():
+        options = asyncio.Future()
+
+        def inspect(listener, stream, transport):
+            get = transport.get_extra_info("socket").getsockopt
+            options.set_result([get(socket.SOL_TCP, socket.TCP_NODELAY), get(socket.SOL_SOCKET, socket.SO_KEEPALIVE)])
+            transport.abort()
+
+        monkeypatch.setattr(Listener, "_on_accepted", inspect)
+        async with running_broker() as running:
+            with socket.create_connection(running.address.split(":")):
+                assert all(await options)
+
+    run(main())
