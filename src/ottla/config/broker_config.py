@@ -243,7 +243,7 @@ class BrokerConfig:
 
     @property
     def connections_max_idle_ms(self) -> int:
-        return self.integer("connections.max.ignored.ms")
+        return self.integer("connections.max.idle.ms")
 
     @property
     def max_connections_per_ip_overrides(self) -> dict[str, int]:
