@@ -1,22 +1,16 @@
-"""The engine seam: what the broker needs from whatever keeps its data.
+"""The interfaces between the broker and its storage engine, and the values that they exchange.
 
-Typing Protocols, and the values that pass through them: one leaf below `broker/` and `storage/`, imported by both and
-naming neither. The local form is `storage/` (Kafka's files on one machine); a cluster engine may follow. One
-conformance suite runs on every engine.
+`broker/` and `storage/` both import this module, and neither imports the other. Every engine guarantees the following,
+which `tests/engine/` checks:
 
-Rules that every engine keeps:
-
-1. Only `begin_append` assigns offsets. Two calls for one partition, made in order, get increasing offsets in that
-   order.
-2. `begin_append` is synchronous and copies or writes what it needs before it returns: receive buffers are reused.
-   Whoever waits with bytes in hand copies them first.
-3. A ticket becomes durable, or fails, exactly once; its callbacks run on the thread that owns the engine (the event
-   loop), never inside `begin_append`.
-4. The high watermark never passes what would survive the loss that `ottla.flush.policy` guards against, never falls
-   while the process lives, and moves before the tickets that it covers report durable.
-5. `read` returns batches, untouched, the first of them whole and containing the asked offset, and never a byte at or
-   above the limit that its isolation asks for. `max_bytes` may cut the last one, as Kafka's Fetch does; a first batch
-   that would be cut is left out, unless `at_least_one_batch` asks for it whole.
+* Only appends assign offsets. Appends to one partition get increasing offsets in call order.
+* `begin_append` is synchronous and writes or copies the batch before it returns, because receive buffers are reused. A
+  caller that delays an append must copy the batch.
+* A ticket becomes durable or fails exactly once. Its callbacks run on the event loop, never inside `begin_append`.
+* The high watermark covers only data that is durable under `ottla.flush.policy`, never decreases while the process
+  runs, and advances before the tickets that it covers complete.
+* `read` returns unmodified batches below `up_to_offset`. The first is complete and contains the requested offset. As in
+  Kafka's Fetch, `max_bytes` may truncate the last; an oversized first batch is returned only with `at_least_one_batch`.
 """
 
 from __future__ import annotations
@@ -32,11 +26,10 @@ from ottla.records.validation import ValidatedBatch
 
 @final
 class Ticket:
-    """One append on its way to durability: its offsets are known, `is_durable` or `error` follow.
+    """The result of an append: the offsets are known at once, `is_durable` or `error` is set later.
 
-    `base_offset` and `last_offset` are those of the first copy when `is_duplicate`: an idempotent producer's batch was
-    known already and nothing was written. `log_append_time_ms` is the time that the log stamped, or -1 when records
-    keep their own.
+    With `is_duplicate`, an idempotent producer resent a batch: nothing was written and the offsets are the original's.
+    `log_append_time_ms` is the timestamp that the broker assigned, or -1 under CreateTime.
     """
 
     __slots__ = (
@@ -68,12 +61,12 @@ class Ticket:
         self.is_duplicate = is_duplicate
         self.is_durable = is_durable
         self.error: KafkaError | None = None
-        """Why this append will never be durable."""
+        """Why the append failed."""
         self._callbacks: list[Callable[[], None]] | None = None
         self._offload = offload
 
     def on_done(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once on the owner's loop when durable or failed; soon, if it is so already."""
+        """Call `callback` once on the event loop when the append is durable or has failed; never synchronously."""
         if self.is_durable or self.error is not None:
             self._offload.call_soon(callback)
         elif self._callbacks is None:
@@ -82,7 +75,7 @@ class Ticket:
             self._callbacks.append(callback)
 
     def settle(self, error: KafkaError | None = None) -> None:
-        """Report the end: durable when there is no error. Called once, by the engine, on the owner's loop."""
+        """Complete the ticket: durable unless `error` is given. The engine calls this once, on the event loop."""
         if error is None:
             self.is_durable = True
         else:
@@ -94,10 +87,7 @@ class Ticket:
 
 
 class FileSpan(Protocol):
-    """A run of bytes in a segment file that a reader has leased.
-
-    The file stays open until `release`, whatever retention does meanwhile.
-    """
+    """A leased byte range of a segment file. The file stays open until `release`, even if it is deleted."""
 
     @property
     def file_descriptor(self) -> int: ...
@@ -110,10 +100,10 @@ class FileSpan(Protocol):
 
     @property
     def is_resident(self) -> bool:
-        """False when reading it could block on the disk, so that a thread must warm it first."""
+        """False if a read could block on the disk, so a thread must load it into the page cache first."""
 
     def read(self) -> bytes:
-        """Return the bytes (blocking when cold)."""
+        """Return the bytes. Blocks if they are not in the page cache."""
 
     def release(self) -> None: ...
 
@@ -127,11 +117,11 @@ class AbortedTransaction(NamedTuple):
 
 @final
 class ReadResult:
-    """Whole batches from one partition, in offset order, as spans that together are `size_bytes` long.
+    """Batches from one partition in offset order, as spans that total `size_bytes`.
 
-    `available_bytes` is what would have been read without a limit of bytes, where that is more. `is_behind` tells that
-    there is yet more, which it takes another read to get, as from another file. `aborted_transactions` is None where
-    the first batch exceeds the limit, as Kafka does not look for them then.
+    `available_bytes` is the size that the read would have without a byte limit, if larger. `is_behind` means that more
+    data follows that needs another read, for example in the next segment. As in Kafka, `aborted_transactions` is None
+    if the first batch exceeds the limit.
     """
 
     __slots__ = ("aborted_transactions", "available_bytes", "is_behind", "size_bytes", "spans")
@@ -185,7 +175,7 @@ class LogOffsets:
 
 
 class TimestampOffset(NamedTuple):
-    """An answer of ListOffsets: -1 in all fields when there is none."""
+    """A ListOffsets result. All fields are -1 if no record matches."""
 
     timestamp_ms: int
     offset: int
@@ -193,14 +183,14 @@ class TimestampOffset(NamedTuple):
 
 
 class EpochEndOffset(NamedTuple):
-    """The largest known epoch not above the asked one, and the offset where it ends (KIP-279). -1, -1 when none."""
+    """The largest known epoch not above the requested one and its end offset (KIP-279), or -1 and -1."""
 
     leader_epoch: int
     end_offset: int
 
 
 class ActiveProducer(NamedTuple):
-    """What a log remembers of a producer that wrote to it; -1 where there is nothing to remember."""
+    """A producer's state in one partition. Unknown fields are -1."""
 
     producer_id: int
     producer_epoch: int
@@ -211,7 +201,7 @@ class ActiveProducer(NamedTuple):
 
 
 class FutureLogInfo(NamedTuple):
-    """A copy that is to become a partition's log, and by how many offsets it is behind."""
+    """A future log (the target of a move between log directories) and its lag."""
 
     partition: TopicPartition
     size_bytes: int
@@ -219,21 +209,21 @@ class FutureLogInfo(NamedTuple):
 
 
 class LogDirectoryInfo(NamedTuple):
-    """A place where logs are kept: how large it is, how much of that is free (-1: unknown), and whose logs it has."""
+    """A log directory with its volume's total and free size (-1 if unknown) and its partitions."""
 
     path: str
     total_bytes: int
     usable_bytes: int
     partitions: Sequence[TopicPartition]
     futures: Sequence[FutureLogInfo] = ()
-    """What is moving to here."""
+    """Logs that are moving into this directory."""
     is_cordoned: bool = False
-    """True when no new logs are made here."""
+    """True if the directory accepts no new logs."""
 
 
 @final
 class ReadLimit:
-    """Upper end of a read."""
+    """The size and offset limits of a read."""
 
     __slots__ = ("at_least_one_batch", "max_bytes", "up_to_offset")
 
@@ -244,21 +234,21 @@ class ReadLimit:
 
 
 class RecordLog(Protocol):
-    """All partitions' logs, by name. Raises `KafkaStorageError` where a log is damaged or its disk failed."""
+    """The logs of all partitions. Any method raises `KafkaStorageError` if a log is corrupt or its disk failed."""
 
     def create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
-        """Make an empty log, or open the one that is there with the same topic id. Idempotent."""
+        """Create an empty log, or use the existing one with the same topic id. Idempotent."""
 
     def delete(self, partition: TopicPartition) -> None:
-        """Make the log unreachable now and remove its files later; open spans stay readable."""
+        """Remove the log now and delete its files later. Leased spans stay readable."""
 
-    def keeping(self, config: LogConfig) -> RecordLog:
-        """Return the log that keeps topics of `config.ottla_format`; for Kafka's format, itself."""
+    def for_format(self, config: LogConfig) -> RecordLog:
+        """Return the logs of topics stored in `config.ottla_format`. For Kafka's format that is this object."""
 
     def contains(self, partition: TopicPartition) -> bool: ...
 
     def partitions(self) -> Mapping[TopicPartition, TopicId]:
-        """Every log that is there, with the id in its `partition.metadata`."""
+        """Return every existing partition with its topic id."""
 
     def configure(self, partition: TopicPartition, config: LogConfig) -> None:
         """Use these settings from the next append on."""
@@ -273,25 +263,31 @@ class RecordLog(Protocol):
         origin: AppendOrigin = AppendOrigin.CLIENT,
         log_append_time_ms: int = -1,
     ) -> Ticket:
-        """Append one validated, writable v2 batch; its base offset and leader epoch are stamped in place.
+        """Append one validated v2 batch, stamping its base offset and leader epoch in place.
 
-        Raises the producer-state errors (`OutOfOrderSequenceNumber`, `InvalidProducerEpoch`, ...), `RecordListTooLarge`
-        when it is larger than a segment, `KafkaStorageError`.
+        Raises:
+            OutOfOrderSequenceNumber: Or another producer-state error, such as `InvalidProducerEpoch`.
+            RecordListTooLarge: The batch is larger than a segment.
+            KafkaStorageError: The write failed.
         """
 
     def begin_appends(
         self, partition: TopicPartition, batches: Sequence[ValidatedBatch], leader_epoch: int
     ) -> Sequence[Ticket]:
-        """Append as many of these batches, the first ones, as can go together; returns their tickets.
+        """Append the longest prefix of `batches` that can share one write.
 
-        All of them or, when it raises, none. Those that are left are for `begin_append`, as they are not of the plain
-        kind. Raises `KafkaStorageError`.
+        Returns:
+            One ticket per appended batch, possibly none. Pass the remaining batches to `begin_append`.
+
+        Raises:
+            KafkaStorageError: The write failed; no batch was appended.
         """
 
     def read(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> ReadResult:
-        """Read from the batch that holds `offset`.
+        """Read from the batch that contains `offset`. The result is empty at or above `limit.up_to_offset`.
 
-        Raises `OffsetOutOfRange` below the log start or above the log end; empty at `up_to_offset` or beyond.
+        Raises:
+            OffsetOutOfRange: `offset` is below the log start offset or above the log end offset.
         """
 
     def aborted_transactions(
@@ -299,77 +295,84 @@ class RecordLog(Protocol):
     ) -> Sequence[AbortedTransaction]: ...
 
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
-        """First record at or after a time; the special timestamps of `model` are answered too."""
+        """Find the first record at or after a timestamp. Also accepts the special timestamps in `ottla.model`."""
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset: ...
 
     def latest_leader_epoch(self, partition: TopicPartition) -> int | None:
-        """The newest epoch in `leader-epoch-checkpoint`, None when nothing was ever appended."""
+        """Return the latest leader epoch in the log, or None if nothing was ever appended."""
 
     def delete_records(self, partition: TopicPartition, before_offset: int) -> int:
-        """Raise the log start; returns the new one. Raises `OffsetOutOfRange` above the high watermark."""
+        """Advance the log start offset and return it. Raises `OffsetOutOfRange` above the high watermark."""
 
     def truncate_to(self, partition: TopicPartition, offset: int) -> None: ...
 
     def size_bytes(self, partition: TopicPartition) -> int: ...
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
-        """The producers that the log remembers."""
+        """Return the state of the partition's active producers."""
+
+    def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
+        """Call `callback` on the event loop whenever a partition's high watermark or last stable offset advances."""
+
+
+class LogDirectories(Protocol):
+    """The operations behind DescribeLogDirs and AlterReplicaLogDirs."""
 
     def describe_directories(self) -> Sequence[LogDirectoryInfo]:
-        """Where logs are kept. Raises nothing: what cannot be found out is -1."""
+        """Describe every log directory. Never raises: unknown sizes are -1."""
 
-    def keep_in(self, partition: TopicPartition, path: str) -> None:
-        """Have a log move to another place, in the background; one that is not there yet will be made there.
+    def move_to_directory(self, partition: TopicPartition, path: str) -> None:
+        """Move a log to another directory in the background. A log that does not exist yet is created there.
 
-        Raises `LogDirNotFound`, `InvalidReplicaAssignment` for a place that is cordoned, `InvalidTopicException` for a
-        name too long to move, `KafkaStorageError`.
+        Raises:
+            LogDirNotFound: `path` is not in `log.dirs`.
+            InvalidReplicaAssignment: The directory is cordoned.
+            InvalidTopicException: The topic name is too long for a future log.
+            KafkaStorageError: The move could not be started.
         """
 
     def on_moved(self, callback: Callable[[TopicPartition, bytes], None]) -> None:
-        """Call `callback` when a log has moved, with the id of the place where it is from then on."""
-
-    def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
-        """Call `callback` on the owner's loop whenever a partition's high watermark or last stable offset moved."""
+        """Call `callback` with the partition and its new directory id whenever a log has moved."""
 
 
 class Shard(NamedTuple):
-    """One partition of a topic that holds the broker's own state."""
+    """One partition of an internal topic that stores coordinator state."""
 
     topic: str
     partition: int
 
 
 class StateRecord(NamedTuple):
-    """One record of a state log: `value` None is a tombstone; `key` None where the log has no keys."""
+    """One record of a state log. A None `value` is a tombstone; `key` is None in logs without keys."""
 
     key: bytes | None
     value: bytes | None
 
 
 class StateBatch(NamedTuple):
-    """Stored records with where and when they stand, and the transaction that they are part of."""
+    """A stored batch of state records."""
 
     base_offset: int
     timestamp_ms: int
     records: Sequence[StateRecord]
     producer_id: int = NO_PRODUCER_ID
-    """Whose transaction the records wait for the end of; `NO_PRODUCER_ID` where they count at once."""
+    """The producer whose transaction contains the records; `NO_PRODUCER_ID` outside transactions."""
     is_commit: bool | None = None
-    """Set where this is the end of that transaction, and has no records."""
+    """Set only for a transaction marker, which has no records."""
 
 
 class StateStore(Protocol):
-    """Serves every state machine of the broker: decide, append, replay."""
+    """The durable log behind each of the broker's state machines."""
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield all that is stored, newest snapshot first, in order. Of control records only ends of transactions."""
+        """Yield the latest snapshot and all later batches. Control batches are skipped, except transaction markers."""
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
         """Append the records as one batch. Raises `KafkaStorageError`."""
 
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
-        """Store the whole state as of the log's end, so that earlier records may go."""
+        """Store the complete state as of the log end, so that earlier records can be deleted."""
 
 
 class BrokerEndpoint(NamedTuple):
@@ -382,7 +385,7 @@ class BrokerEndpoint(NamedTuple):
 
 
 class Membership(Protocol):
-    """Who leads, who coordinates, who is there. Local: always this broker."""
+    """Locates brokers, partition leaders and coordinators."""
 
     @property
     def node_id(self) -> int: ...
@@ -397,31 +400,31 @@ class Membership(Protocol):
 
 
 class Syncable(Protocol):
-    """An open file whose data can be brought to disk."""
+    """An open file that can be flushed to disk."""
 
     @property
     def sync_descriptor(self) -> int:
-        """The descriptor by which the kernel may be asked to do it alone; -1 when only `sync` will do."""
+        """The descriptor for an asynchronous fsync by the kernel, or -1 if `sync` must be called."""
 
     def sync(self) -> None:
-        """Return when the data, and the size it needs, would survive a power cut. Raises `OSError`."""
+        """Block until the file's data and size would survive a power loss. Raises `OSError`."""
 
 
 Sync: TypeAlias = tuple[Syncable, Callable[[BaseException | None], None]]
-"""A file to sync, and whom to tell on the loop with what that raised."""
+"""A file to sync, and a callback that receives the error or None on the event loop."""
 
 
 class Offload(Protocol):
-    """How an engine leaves the owner's loop to do what blocks (fsync, cold reads), and comes back.
+    """Runs an engine's blocking work (fsync, cold reads) off the event loop.
 
-    A server hands in threads; a test hands in one that runs when told.
+    The server uses threads. Tests use an implementation that they step manually.
     """
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """Run `work` off the loop, then `done` on the loop with what it raised."""
+        """Run `work` off the loop, then call `done` on the loop with its exception or None."""
 
     def sync(self, syncs: Sequence[Sync]) -> None:
-        """Sync open files off the loop, then tell each one's end."""
+        """Sync open files off the loop and call each file's callback."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` on the loop after the current callbacks."""

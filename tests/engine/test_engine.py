@@ -68,7 +68,7 @@ def local(directory: Path, config: LogConfig, *, fsync: bool) -> Iterator[Engine
     manager = start_manager(directory, fsync=fsync, offload=offload)
     for number, partition in enumerate((TP, OTHER)):
         manager.create(partition, TopicId(bytes([*bytes(15), 7 + number])), config)
-    yield Engine(manager.keeping(config), offload.run_all, is_durable_at_once=not fsync)
+    yield Engine(manager.for_format(config), offload.run_all, is_durable_at_once=not fsync)
     offload.run_all()
     manager.close()
 

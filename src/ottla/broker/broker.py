@@ -24,7 +24,16 @@ from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.engine import EpochEndOffset, Membership, RecordLog, Shard, StateStore, Ticket, TimestampOffset
+from ottla.engine import (
+    EpochEndOffset,
+    LogDirectories,
+    Membership,
+    RecordLog,
+    Shard,
+    StateStore,
+    Ticket,
+    TimestampOffset,
+)
 from ottla.errors import (
     InconsistentTopicId,
     KafkaStorageError,
@@ -68,6 +77,7 @@ class Broker:
         self,
         *,
         log: RecordLog,
+        directories: LogDirectories,
         state: StateStore,
         metadata: MetadataController,
         membership: Membership,
@@ -92,6 +102,7 @@ class Broker:
         self._groups: GroupCoordinator | None = None
         self._telemetry: Telemetry | None = None
         self._log = log
+        self._directories = directories
         self._state = state
         self._fetch_max_bytes = self.config.fetch_max_bytes
         self.acknowledges_at_once = not self.config.flushes_before_ack
@@ -101,7 +112,7 @@ class Broker:
         self._purgatory: Purgatory[TopicPartition] = Purgatory(timers)
         self._fetching = FetchReader(membership.node_id, self._partition_of, self._purgatory, clock)
         log.on_advance(self._purgatory.wake)
-        log.on_moved(self._note_moved)
+        directories.on_moved(self._note_moved)
         metadata.listen(self)
 
     # -- components created on first use, to keep their imports out of startup --
@@ -130,7 +141,7 @@ class Broker:
         if self._administration is None:
             from ottla.broker.admin.administration import Administration
 
-            self._administration = Administration(self.metadata, self._log)
+            self._administration = Administration(self.metadata, self._log, self._directories)
         return self._administration
 
     @property
@@ -264,7 +275,7 @@ class Broker:
         config = self.log_config(image)
         for partition in image.partitions[len(topic.partitions) :]:
             topic_partition = TopicPartition(image.name, partition.partition)
-            log = self._log.keeping(config)
+            log = self._log.for_format(config)
             topic.partitions.append(Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch))
             try:
                 self._log.create(topic_partition, image.topic_id, config)

@@ -425,7 +425,7 @@ class LogManager:
 
     # ---- topics in Jafka's format
 
-    def keeping(self, config: LogConfig) -> RecordLog:
+    def for_format(self, config: LogConfig) -> RecordLog:
         return self.jafka if config.is_jafka else self
 
     @property
@@ -625,7 +625,7 @@ class LogManager:
             for directory in self.directories
         ]
 
-    def keep_in(self, partition: TopicPartition, path: str) -> None:
+    def move_to_directory(self, partition: TopicPartition, path: str) -> None:
         directory = self._places.directory_at(path)
         if partition not in self.places:
             self._places.prefer(partition, directory)

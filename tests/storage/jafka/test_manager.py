@@ -39,11 +39,11 @@ def batch(*values: bytes) -> bytearray:
 
 
 def append(manager: LogManager, *values: bytes) -> None:
-    manager.keeping(JAFKA).begin_append(TP, batch(*values), leader_epoch=0)
+    manager.for_format(JAFKA).begin_append(TP, batch(*values), leader_epoch=0)
 
 
 def values(manager: LogManager, offset: int = 0) -> list[bytes]:
-    log = manager.keeping(JAFKA)
+    log = manager.for_format(JAFKA)
     read = log.read(TP, offset, ReadLimit(1 << 20, log.offsets(TP).high_watermark, at_least_one_batch=True))
     return [record.value or b"" for record in decode(take_bytes(read), offset, 1 << 40).records]
 
@@ -60,7 +60,7 @@ def restart(directory: Path, **settings: Any) -> LogManager:
 
 def test_a_topic_in_jafkas_format_has_its_files_alone(tmp_path: Path) -> None:
     manager = restart(tmp_path)
-    assert manager.keeping(LogConfig()) is manager
+    assert manager.for_format(LogConfig()) is manager
     append(manager, b"one", b"two")
     assert values(manager) == [b"one", b"two"]
     assert manager.size_bytes(TP) == 26
@@ -78,7 +78,7 @@ def test_a_topic_in_jafkas_format_has_its_files_alone(tmp_path: Path) -> None:
 
 def test_questions_of_kafkas_clients(tmp_path: Path) -> None:
     manager = restart(tmp_path)
-    log = manager.keeping(JAFKA)
+    log = manager.for_format(JAFKA)
     append(manager, b"one", b"two")
     assert log.offsets(TP) == LogOffsets(0, 2, 2, 2)
     assert log.delete_records(TP, 1) == 1
@@ -131,7 +131,7 @@ def test_old_files_go_in_the_background_also_of_logs_that_nobody_asked_for(tmp_p
     again.clock.advance(1 << 40)  # the files are as old as the real clock says
     again.advance(6)
     assert segments(tmp_path / "t-0") == {26: 0}
-    assert again.manager.keeping(JAFKA).offsets(TP) == LogOffsets(2, 2, 2, 2)
+    assert again.manager.for_format(JAFKA).offsets(TP) == LogOffsets(2, 2, 2, 2)
     again.manager.close()
 
 
@@ -169,7 +169,7 @@ def test_settings_hold_from_when_they_change(tmp_path: Path) -> None:
 def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = restart(tmp_path, fsync=True, offload=offload)
-    ticket = manager.keeping(JAFKA).begin_append(TP, batch(b"one"), leader_epoch=0)
+    ticket = manager.for_format(JAFKA).begin_append(TP, batch(b"one"), leader_epoch=0)
     manager.delete(TP)
     offload.run_all()
     assert isinstance(ticket.error, KafkaStorageError)
@@ -196,17 +196,17 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
     kept = Kept(tmp_path, properties={"log.dirs": f"{here},{there}"})
     manager = kept.manager
-    manager.keep_in(TP, str(here))
+    manager.move_to_directory(TP, str(here))
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     manager.jafka.beside(TP, 0)
     with pytest.raises(KafkaStorageError, match="stay where they are"):
-        manager.keep_in(TP, str(there))
+        manager.move_to_directory(TP, str(there))
     other = TopicPartition("other", 0)
-    manager.keep_in(other, str(here))
+    manager.move_to_directory(other, str(here))
     manager.create(other, TOPIC_ID, LogConfig())
     manager.begin_append(other, make_batch(), leader_epoch=0)
-    manager.keep_in(other, str(there))
+    manager.move_to_directory(other, str(there))
     with pytest.raises(KafkaStorageError, match="is moving"):
         manager.jafka.beside(other, 0)
     for _ in range(20):
@@ -228,7 +228,7 @@ def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -
         manager = restart_after_crash(
             Path("/data"), fsync=True, filesystem=files, offload=offload, clock=clock, properties=sizes
         )
-        log = manager.keeping(LogConfig(ottla_format="jafka"))
+        log = manager.for_format(LogConfig(ottla_format="jafka"))
         offsets = log.offsets(TP)
         assert offsets.log_end_offset >= max(acknowledged, default=0)
         waiting: list[tuple[Ticket, bytes]] = []
@@ -248,6 +248,6 @@ def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -
 
 def all_values(manager: LogManager) -> list[bytes]:
     found: list[bytes] = []
-    while len(found) < manager.keeping(JAFKA).offsets(TP).high_watermark:
+    while len(found) < manager.for_format(JAFKA).offsets(TP).high_watermark:
         found += values(manager, len(found))
     return found

@@ -44,7 +44,7 @@ class TwoDirectories:
         self.settings = BrokerConfig.from_properties(properties)
         if rate is not None:
             self.set_rate(rate)
-        self.manager.keep_in(TP, str(self.here))
+        self.manager.move_to_directory(TP, str(self.here))
         self.manager.create(TP, TOPIC_ID, log_config(**(log or {})))
 
     def set_rate(self, bytes_per_second: int) -> None:
@@ -60,7 +60,7 @@ class TwoDirectories:
         ]
 
     def move(self, to: Path | None = None) -> None:
-        self.manager.keep_in(TP, str(to or self.there))
+        self.manager.move_to_directory(TP, str(to or self.there))
 
     def run(self, seconds: float = 1) -> None:
         for _ in range(int(seconds * 10)):
@@ -117,7 +117,7 @@ def test_a_cordoned_directory_takes_no_new_logs(tmp_path: Path) -> None:
     assert both.names() == (["t-0", "t-1"], [])
     for partition in (TP, TopicPartition("later", 0)):
         with pytest.raises(InvalidReplicaAssignment):
-            both.manager.keep_in(partition, str(both.there))
+            both.manager.move_to_directory(partition, str(both.there))
     assert [facts.is_cordoned for facts in both.manager.describe_directories()] == [False, True]
     both.cordon("")
     both.manager.create(third, TOPIC_ID, log_config())
@@ -215,7 +215,7 @@ def test_a_topic_that_took_the_name_keeps_its_directory(tmp_path: Path) -> None:
             if path == str(both.here / f"t-0.{TOPIC_ID.hex()}-delete") and not recreated:
                 recreated.append(True)
                 both.manager.delete(TP)
-                both.manager.keep_in(TP, str(both.here))
+                both.manager.move_to_directory(TP, str(both.here))
                 both.manager.create(TP, TopicId(bytes(15) + b"\x09"), log_config())
                 super().remove_tree(path)  # its time may have come
 
@@ -242,13 +242,13 @@ def test_places_that_are_none_are_refused(tmp_path: Path) -> None:
     both.manager.create(long, TOPIC_ID, LogConfig())
     elsewhere = both.here if both.manager.directory_of(long).path == str(both.there) else both.there
     with pytest.raises(InvalidTopicException):
-        both.manager.keep_in(long, str(elsewhere))
+        both.manager.move_to_directory(long, str(elsewhere))
 
 
 def test_a_partition_that_is_not_there_yet_is_made_where_it_was_wanted(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     later = TopicPartition("later", 3)
-    both.manager.keep_in(later, str(both.here))  # which has more already
+    both.manager.move_to_directory(later, str(both.here))  # which has more already
     both.manager.create(later, TOPIC_ID, LogConfig())
     assert both.manager.directory_of(later).path == str(both.here)
 

@@ -31,7 +31,7 @@ class Moving(Workload):
 
     def _step(self, step: int) -> None:
         if self.dice.random() < 0.1:
-            self.manager.keep_in(self.dice.choice(list(CONFIGS)), self.dice.choice(DIRECTORIES))
+            self.manager.move_to_directory(self.dice.choice(list(CONFIGS)), self.dice.choice(DIRECTORIES))
         if self.dice.random() < 0.3 and self.offload.work:
             self.offload.run_work()
         super()._step(step)

@@ -18,7 +18,7 @@ from ottla.broker.metadata.reassign_partitions import Reassignment, Reassignment
 from ottla.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
-from ottla.engine import ActiveProducer, LogDirectoryInfo, RecordLog
+from ottla.engine import ActiveProducer, LogDirectories, LogDirectoryInfo, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -26,11 +26,12 @@ from ottla.model import TopicPartition
 class Administration:
     """The part of a broker's door that only administrators use."""
 
-    __slots__ = ("_log", "_metadata")
+    __slots__ = ("_directories", "_log", "_metadata")
 
-    def __init__(self, metadata: MetadataController, log: RecordLog) -> None:
+    def __init__(self, metadata: MetadataController, log: RecordLog, directories: LogDirectories) -> None:
         self._metadata = metadata
         self._log = log
+        self._directories = directories
 
     # -- the cluster ----------------------------------------------------------------------------------------------
 
@@ -91,7 +92,7 @@ class Administration:
 
     def log_directories(self) -> Sequence[LogDirectoryInfo]:
         """Where logs are kept, and which."""
-        return self._log.describe_directories()
+        return self._directories.describe_directories()
 
     def size_bytes(self, partition: TopicPartition) -> int:
         """Bytes of a partition's segments. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
@@ -105,12 +106,12 @@ class Administration:
         """Have a partition's log in a log directory: moved in the background, or made there once there is a topic.
 
         Raises `LogDirNotFound`, `UnknownTopicOrPartition`, `ReplicaNotAvailable` for a log that could not be made,
-        and as `RecordLog.keep_in`.
+        and as `LogDirectories.move_to_directory`.
         """
         if self._metadata.is_read_only:
             raise refuse_change()
         is_here = self._log.contains(partition)
-        self._log.keep_in(partition, path)
+        self._directories.move_to_directory(partition, path)
         if not is_here:
             topic = self._metadata.view.topic(partition.topic)
             if topic is not None and topic.find_partition(partition.partition) is not None:

@@ -16,7 +16,6 @@ from ottla.engine import (
     AbortedTransaction,
     ActiveProducer,
     EpochEndOffset,
-    LogDirectoryInfo,
     LogOffsets,
     ReadLimit,
     ReadResult,
@@ -194,7 +193,7 @@ class JafkaLogs:
 
     # ---- the engine's `RecordLog`
 
-    def keeping(self, config: LogConfig) -> RecordLog:
+    def for_format(self, config: LogConfig) -> RecordLog:
         return self if config.is_jafka else self._places
 
     def create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
@@ -272,15 +271,6 @@ class JafkaLogs:
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         return ()
-
-    def describe_directories(self) -> Sequence[LogDirectoryInfo]:
-        return self._places.describe_directories()
-
-    def keep_in(self, partition: TopicPartition, path: str) -> None:
-        self._places.keep_in(partition, path)
-
-    def on_moved(self, callback: Callable[[TopicPartition, bytes], None]) -> None:
-        self._places.on_moved(callback)
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
         self._places.on_advance(callback)

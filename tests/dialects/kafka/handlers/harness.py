@@ -36,6 +36,7 @@ class Bench:
         self.timers, self.clock = Timers(), ManualClock()
         self.broker = Broker(
             log=logs,
+            directories=logs,
             state=LocalStateStore(logs, self.clock),
             metadata=self.controller,
             membership=membership,

@@ -1,0 +1,52 @@
+"""The life cycle of an engine. The interfaces that the broker uses at run time are in `ottla.engine`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.image import ListenerImage
+from ottla.engine import LogDirectories, Membership, RecordLog, StateStore
+
+if TYPE_CHECKING:
+    from ottla.broker.adapters.jafka_topics import ByteLogs
+
+
+class StartError(Exception):
+    """Startup failed. The message gives the reason in one line."""
+
+
+class EngineParts(NamedTuple):
+    """What an engine contributes to a `Broker`."""
+
+    log: RecordLog
+    directories: LogDirectories
+    state: StateStore
+    metadata: MetadataController
+    membership: Membership
+
+
+class Engine(Protocol):
+    """Stores a broker's data. The server calls `open`, `advertise`, `activate`, `start_background_tasks`, `close`.
+
+    Startup steps raise `StartError`, `KafkaStorageError`, `MetadataRefused` or `OSError`.
+    """
+
+    async def open(self) -> EngineParts:
+        """Lock and validate the stored data and load the metadata, without modifying either."""
+
+    def advertise(self, listener_name: str, host: str, port: int) -> None:
+        """Set the address that clients of a listener are given for this broker."""
+
+    async def activate(self, listeners: Sequence[ListenerImage]) -> None:
+        """Format or recover the stored data, and register the broker with these listeners."""
+
+    def start_background_tasks(self) -> None:
+        """Start retention, compaction and checkpoints. Called once the broker has loaded its topics."""
+
+    def jafka_logs(self) -> ByteLogs:
+        """Return the logs that Jafka listeners serve. Raises `StartError` if the engine does not support them."""
+
+    async def close(self) -> None:
+        """Make all data durable and release it. Also called after any failed startup step."""

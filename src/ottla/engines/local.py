@@ -1,0 +1,275 @@
+"""The engine for local disks: startup and shutdown of the log directories and the KRaft metadata log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from ottla.broker.membership import LocalMembership
+from ottla.broker.metadata.control import (
+    kraft_version_body,
+    leader_change_body,
+    snapshot_footer_body,
+    snapshot_header_body,
+    voters_body,
+)
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.image import ListenerImage, MetadataView
+from ottla.broker.metadata.quorum import QuorumListener, Voter
+from ottla.broker.metadata.records import encode_record
+from ottla.broker.metadata.registration import BrokerIdentity, format_records
+from ottla.clock import Clock, Timers
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.engine import Offload, StateRecord
+from ottla.engines.base import EngineParts, StartError
+from ottla.engines.host_name import local_host_name
+from ottla.errors import KafkaError
+from ottla.model import TopicId, TopicPartition, format_uuid
+from ottla.random_ids import random_uuid
+from ottla.records.compression import Codec
+from ottla.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
+from ottla.storage.kraft.quorum_state import CorruptQuorumState
+from ottla.storage.kraft.snapshots import ControlBodies
+from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
+from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
+from ottla.storage.manager import LogManager
+from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
+
+if TYPE_CHECKING:
+    from ottla.broker.adapters.jafka_topics import ByteLogs
+
+METADATA_FORMAT_LEVEL: Final = 33
+"""The `metadata.version` of new directories: that of Kafka 4.4."""
+
+
+class LocalEngine:
+    """The `Engine` of a single broker that stores Kafka's files in `log.dirs`."""
+
+    # Set by `open`.
+    _meta: MetaProperties
+    _metadata: MetadataController
+    _metadata_log: MetadataLog
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        clock: Clock,
+        timers: Timers,
+        offload: Offload,
+        *,
+        filesystem: FileSystem | None,
+        is_read_only: bool,
+    ) -> None:
+        self._config = config
+        self._clock = clock
+        self._timers = timers
+        self._offload = offload
+        self._is_read_only = is_read_only
+        if is_read_only:
+            filesystem = _overlay(clock)
+        self._filesystem: FileSystem = filesystem if filesystem is not None else LocalFileSystem()
+        self._log = LogManager(config, clock, offload, self._filesystem)
+        self._membership = LocalMembership(config.node_id, config.rack)
+        self._is_recovered = False
+        """True once all logs are recovered. Before that, `close` must not record a clean shutdown."""
+
+    async def open(self) -> EngineParts:
+        with _as_start_error():
+            if self._is_read_only:
+                self._check_there()
+            self._log.open()
+            self._meta = self._claim_directories()
+            self._log.find_logs()
+            self._metadata_log = self._find_metadata_log()
+            self._metadata = MetadataController(
+                self._metadata_log, self._identity(self._meta, ()), self._config, random_uuid=random_uuid
+            )
+            self._metadata_log.check()
+            self._metadata.load()
+            self._check_directories(self._metadata.view)
+        offsets_codec = Codec.of(self._config.integer("offsets.topic.compression.codec"))
+        state = LocalStateStore(self._log, self._clock, offsets_codec)
+        return EngineParts(
+            log=self._log,
+            directories=self._log,
+            state=ReadOnlyStateStore(state, self._offload) if self._is_read_only else state,
+            metadata=self._metadata,
+            membership=self._membership,
+        )
+
+    def advertise(self, listener_name: str, host: str, port: int) -> None:
+        self._membership.advertise(listener_name, host, port)
+
+    async def activate(self, listeners: Sequence[ListenerImage]) -> None:
+        with _as_start_error():
+            self._log.begin()
+            if not self._metadata_log.is_formatted:
+                self._format_metadata(self._metadata_log)
+                self._metadata.load()
+            self._metadata_log.open(self._metadata_log_config())
+            self._log.settle_deleted(self._topic_of)
+            self._metadata.begin()
+            if self._log.has_unchecked:
+                await asyncio.to_thread(self._log.recover, self._log_config)
+        self._is_recovered = True
+        self._metadata.settings.watch(self._follow_settings)
+        self._metadata.register(self._identity(self._meta, listeners))
+        if foreign := self._log.logs_from_jafka():
+            self._take_over(foreign)
+        self._metadata.watch_snapshot_age(self._timers, self._clock)
+
+    def start_background_tasks(self) -> None:
+        if not self._is_read_only:
+            self._log.start_housekeeping(self._timers, self._metadata.settings.values)
+
+    def jafka_logs(self) -> ByteLogs:
+        return self._log.jafka
+
+    async def close(self) -> None:
+        if self._is_recovered:
+            self._log.prepare_close()
+            idle = asyncio.Event()
+            self._log.when_idle(idle.set)
+            await idle.wait()
+        if self._is_recovered and not self._is_read_only:
+            self._log.close(self._metadata.broker_epoch)
+        else:
+            for directory in self._log.every_directory:
+                directory.release()
+
+    def _check_there(self) -> None:
+        for path in self._config.log_dirs:
+            if not self._filesystem.is_directory(path):
+                raise StartError(f"there is no directory {path} to serve read-only")
+
+    def _claim_directories(self) -> MetaProperties:
+        """Give new directories an identity as this broker's own. Returns the first one's."""
+        directories = self._log.every_directory
+        known = next((directory.meta for directory in directories if directory.meta is not None), None)
+        if known is not None and known.node_id != self._config.node_id:
+            raise StartError(
+                f"{directories[0].path} belongs to node {known.node_id}, and node.id is {self._config.node_id}"
+            )
+        cluster_id = known.cluster_id if known is not None else format_uuid(random_uuid())
+        for directory in directories:
+            if directory.meta is None:
+                if self._is_read_only:
+                    raise StartError(f"{directory.path} has no {META_PROPERTIES}: there is nothing to serve read-only")
+                directory.claim(MetaProperties(cluster_id, self._config.node_id, random_uuid()))
+        meta = directories[0].meta
+        assert meta is not None
+        return meta
+
+    def _find_metadata_log(self) -> MetadataLog:
+        node_id = self._config.node_id
+        wanted = self._config.text("metadata.log.dir")
+        directory = find_metadata_directory(self._log.every_directory, self._filesystem, wanted)
+        store = MetadataLog(
+            self._log,
+            directory,
+            self._filesystem,
+            self._clock,
+            node_id=node_id,
+            control=ControlBodies(leader_change_body(node_id), snapshot_header_body, snapshot_footer_body()),
+        )
+        if not store.is_formatted:
+            if self._is_read_only:
+                raise StartError(f"{directory.path} has no metadata log: there is nothing to serve read-only")
+            if self._log.count_logs_of_topics():
+                raise StartError(f"{directory.path} has partitions, but the metadata log that knows them is gone")
+        return store
+
+    def _check_directories(self, view: MetadataView) -> None:
+        """Compare the directories with those that this broker had when it was last registered."""
+        registered = view.broker(self._config.node_id)
+        known = registered.log_dirs if registered is not None else ()
+        check_known(self._log.directories, known)
+        if not self._is_read_only:  # what is left may be looked at
+            ours = (
+                TopicPartition(topic.name, partition.partition)
+                for topic in view.topics()
+                for partition in topic.partitions
+                if self._config.node_id in partition.replicas
+            )
+            check_none_lost(self._log.directories, known, (one for one in ours if not self._log.contains(one)))
+
+    def _format_metadata(self, store: MetadataLog) -> None:
+        meta = store.directory.meta
+        directory_id = meta.directory_id if meta is not None else None
+        voter = Voter(self._config.node_id, directory_id or bytes(16), self._quorum_listeners())
+        store.format(
+            (StateRecord(None, encode_record(record, METADATA_FORMAT_LEVEL)) for record in format_records()),
+            kraft_version=kraft_version_body(),
+            voters=voters_body(voter),
+        )
+
+    def _metadata_log_config(self) -> LogConfig:
+        tests_segment_bytes = self._config.explicit("internal.metadata.log.segment.bytes")
+        segment_bytes = self._config.integer("metadata.log.segment.bytes")
+        return metadata_log_config(
+            segment_bytes=tests_segment_bytes if isinstance(tests_segment_bytes, int) else segment_bytes,
+            segment_ms=self._config.integer("metadata.log.segment.ms"),
+            retention_bytes=self._config.integer("metadata.max.retention.bytes"),
+            retention_ms=self._config.integer("metadata.max.retention.ms"),
+        )
+
+    def _quorum_listeners(self) -> list[QuorumListener]:
+        """Where a Kafka with this configuration would listen for its quorum; without one, where Kafka's own does."""
+        listeners = self._config.controller_listeners
+        return [QuorumListener(one.name, one.host or local_host_name(), one.port) for one in listeners] or [
+            QuorumListener("CONTROLLER", "localhost", 9093)
+        ]
+
+    def _identity(self, meta: MetaProperties, listeners: Sequence[ListenerImage]) -> BrokerIdentity:
+        return BrokerIdentity(
+            cluster_id=meta.cluster_id,
+            node_id=meta.node_id,
+            directory_id=meta.directory_id or bytes(16),
+            log_dirs=sorted(one.meta.directory_id or bytes(16) for one in self._log.directories if one.meta),
+            incarnation_id=random_uuid(),
+            listeners=listeners,
+            rack=self._config.rack,
+        )
+
+    def _take_over(self, logs: Sequence[TopicPartition]) -> None:
+        from ottla.broker.adapters.jafka_topics import take_over  # once in a directory's life
+
+        try:
+            take_over(self._metadata, logs)
+        except KafkaError as error:
+            raise StartError(str(error)) from error
+
+    def _topic_of(self, topic_id: TopicId, partition: int) -> str | None:
+        """The name of the topic that has this id and this partition."""
+        image = self._metadata.view.topic_by_id(topic_id)
+        return None if image is None or partition >= len(image.partitions) else image.name
+
+    def _log_config(self, topic: str) -> LogConfig:
+        """The settings by which a log is made whole again; those of a topic that is gone are the broker's."""
+        image = self._metadata.view.topic(topic)
+        return self._metadata.settings.log_config({} if image is None else image.configs)
+
+    def _follow_settings(self, settings: BrokerConfig) -> None:
+        self._log.forget_producers_after(settings.integer("producer.id.expiration.ms"))
+        self._log.configure_housekeeping(settings)
+
+
+@contextmanager
+def _as_start_error() -> Iterator[None]:
+    try:
+        yield
+    except (DirectoryError, CorruptCheckpoint, CorruptQuorumState) as error:
+        raise StartError(str(error)) from error
+
+
+def _overlay(clock: Clock) -> FileSystem:
+    from ottla.storage.fs.read_only import (
+        OverlayFileSystem,  # few brokers write nothing
+        ReadOnlyFiles,
+    )
+
+    return OverlayFileSystem(ReadOnlyFiles(), clock)
