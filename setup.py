@@ -59,6 +59,7 @@ COMPILED: Final = (
     "broker/runtime/purgatory.py",
     "broker/runtime/time_slices.py",
     "dialects/stream.py",
+    "dialects/kafka/admission.py",
     "dialects/kafka/responses.py",
     "dialects/kafka/errors.py",
     "dialects/kafka/session.py",

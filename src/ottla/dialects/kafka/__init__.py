@@ -1,1 +1,1 @@
-"""Kafka's own protocol, served."""
+"""The server side of Kafka's wire protocol."""

@@ -1,4 +1,4 @@
-"""The Kafka dialect: what all its connections share."""
+"""State shared by all Kafka connections of a broker."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
@@ -13,21 +14,23 @@ from ottla.dialects.session import Channel, Peer
 from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
 
 IMPORT_AFTER_SECONDS: Final = 10.0
-"""When the handlers that nobody asked for begin to be imported: a start, and short runs, are left alone."""
+"""The delay before unused handlers are imported, which spares startup and short runs."""
 IMPORT_EVERY_SECONDS: Final = 0.1
-"""Importing one takes a millisecond or two, which nobody should have to wait for more than once."""
+"""Each import takes a millisecond or two; spacing them keeps a request from waiting for several."""
 
 _log = logging.getLogger(__name__)
 
 
 class KafkaDialect:
-    """Makes sessions that serve `broker`. `max_request_bytes` is socket.request.max.bytes."""
+    """Creates sessions that serve `broker`. `max_request_bytes` is socket.request.max.bytes."""
 
     __slots__ = ("_broker", "_buffers", "_max_request_bytes", "router")
 
-    def __init__(self, broker: Broker, max_request_bytes: int = MAX_FRAME_BYTES) -> None:
+    def __init__(
+        self, broker: Broker, max_request_bytes: int = MAX_FRAME_BYTES, admission: Admission | None = None
+    ) -> None:
         self._broker = broker
-        self.router = Router()
+        self.router = Router(admission)
         self._buffers = ReceiveBuffers()
         self._max_request_bytes = max_request_bytes
         self._import_in(IMPORT_AFTER_SECONDS)
@@ -43,6 +46,6 @@ class KafkaDialect:
         try:
             if self.router.import_next():
                 self._import_in(IMPORT_EVERY_SECONDS)
-        except (OSError, ImportError) as error:  # the latter where it is a shared object that cannot be opened
-            _log.warning("a handler cannot be imported now, it is tried again later: %s", error)
+        except (OSError, ImportError) as error:  # ImportError if a shared object cannot be opened
+            _log.warning("failed to import a request handler, will retry: %s", error)
             self._import_in(IMPORT_AFTER_SECONDS)

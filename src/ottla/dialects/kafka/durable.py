@@ -1,4 +1,4 @@
-"""Answers that wait for the disk: a change was made and replayed, and may be told once it is durable."""
+"""Responses that are deferred until a change is durable."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ ResponseT = TypeVar("ResponseT", bound=Message)
 def when_durable(
     ticket: Ticket | None, response: ResponseT, refuse: Callable[[KafkaError], ResponseT]
 ) -> ResponseT | DeferredResponse:
-    """Return `response` once `ticket` is durable, now where it is so already or nothing was written.
+    """Return `response` once `ticket` is durable; at once if it already is or nothing was written.
 
-    `refuse` makes the response to be sent when it never will be.
+    `refuse` builds the response for a failed write.
     """
     if ticket is None or ticket.is_durable:
         return response

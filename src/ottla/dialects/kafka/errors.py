@@ -1,4 +1,4 @@
-"""From exception to error code, in this one place."""
+"""Maps exceptions to error codes."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ _log = logging.getLogger(__name__)
 
 
 class CloseConnection(Exception):
-    """Raised by a handler where Kafka ends the connection instead of answering."""
+    """Raised where Kafka closes the connection instead of responding."""
 
 
 def error_code(error: Exception) -> int:
-    """The code that goes on the wire. Anything but a `KafkaError` is a fault of ours: logged, and told as code -1."""
+    """Return the wire code. Anything but a `KafkaError` is logged and reported as UNKNOWN_SERVER_ERROR."""
     if isinstance(error, KafkaError):
         return error.code
-    _log.error("a request met a fault", exc_info=error)
+    _log.error("internal error in a request", exc_info=error)
     return UnknownServerError.code

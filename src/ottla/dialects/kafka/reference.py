@@ -1,6 +1,6 @@
-"""The reference page `docs/reference/apis.md`, made from the tables of APIs and of handlers.
+"""Generates `docs/reference/apis.md`. A test checks that the committed page is current.
 
-`python -m ottla.dialects.kafka.reference docs/reference` writes it; a test holds the page in the tree to that.
+Run `python -m ottla.dialects.kafka.reference docs/reference`.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from ottla.protocol.apis import ALWAYS, API, NEVER, Api
 HEAD: Final = """\
 # APIs and versions
 
-This page is made from `src/ottla/protocol/apis.py` and `src/ottla/dialects/kafka/router.py` by
+This page is generated from `src/ottla/protocol/apis.py` and `src/ottla/dialects/kafka/router.py` by
 `python -m ottla.dialects.kafka.reference docs/reference`.
 
-What a client learns from ApiVersions is the column *announced*. What is *served* is what gets an answer; the two differ
-where clients look at an old version without sending it, or where Kafka serves what it does not announce. *Flexible*
-versions have compact lengths and tagged fields. `ottla cluster --versions` shows the same of any running cluster.
+*Advertised* versions appear in the ApiVersions response; *supported* versions are handled. They differ where clients
+check for an old version without sending it, or where Kafka handles an API that it does not advertise. *Flexible*
+versions have compact lengths and tagged fields. `ottla cluster --versions` lists the versions of any running cluster.
 
 """
 
 SERVED: Final = """\
-| key | API | served | announced | flexible |
+| key | API | supported | advertised | flexible |
 |--:|---|---|---|---|
 """
 
 NOT_SERVED: Final = """\
 
-## Not served
+## Not supported
 
-Kafka 4.4 has these on its broker listener too. They are not announced here, so that a client says what it misses
-instead of waiting for it. Their messages are declared in `src/ottla/protocol/messages/` all the same.
+Kafka 4.4 also has these APIs on its broker listener. Ottla does not advertise them, so a client that needs one fails
+with a clear error. Their messages are declared in `src/ottla/protocol/messages/`.
 
 | key | API | versions |
 |--:|---|---|

@@ -1,17 +1,18 @@
-"""What a handler may return, and what it may ask about its request.
+"""The handler interface: the request context, and the results that a handler may return.
 
-* a response: it leaves as soon as those before it have left;
-* None: there is nothing to say (Produce with acks=0);
-* a `DeferredResponse`: the response comes when something happens, without a task;
-* `Steps` whose result is one of these, for what may be asked so much of that others must be heard in between. What
-  they have is of the request's own connection, on which nothing else is begun before their end.
+* A response, sent after those of earlier requests.
+* None: no response (Produce with acks=0).
+* A `DeferredResponse`, completed later by a callback.
+* `Steps` that end in one of these, for requests large enough to block other connections. The connection handles no
+  other request until the steps end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
+from ottla.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.session import Part, Peer
@@ -20,35 +21,48 @@ from ottla.protocol.codec import Message
 ItemT = TypeVar("ItemT")
 RowT = TypeVar("RowT")
 
-ANONYMOUS = "User:ANONYMOUS"
-"""The principal of everyone on a listener without authentication."""
 ITEMS_PER_STEP: Final = 32
-"""How many rows of an answer are found between two yields, about: a millisecond's worth where a row costs most."""
+"""Response entries built between two yields: about a millisecond for the most expensive ones."""
+
+
+class Authorizer(Protocol):
+    def allows(
+        self, principal: str, host: str, operation: Operation, resource: Resource, name: str, log: bool
+    ) -> bool: ...
 
 
 class RequestContext:
-    """What is known about a request besides its body.
+    """The connection and the header of its current request.
 
-    One per connection, filled anew for each request: a handler that answers later keeps what it needs of it.
+    There is one per connection, updated for each request. A handler that defers its response copies what it needs.
     """
 
     def __init__(self, broker: Broker, peer: Peer, *, api_version: int = -1) -> None:
         self.broker = broker
         self.peer = peer
         self.principal = ANONYMOUS
+        self.authorizer: Authorizer | None = None
         self.api_key = -1
         self.api_version = api_version
         self.client_id: str | None = None
         self.is_long = False
-        """True where the request is so large that it had better be answered in steps, if the handler can."""
+        """True if the request is large enough that the handler should work in steps."""
 
     @property
     def listener_name(self) -> str:
         return self.peer.listener_name
 
+    def allows(self, operation: Operation, resource: Resource, name: str = CLUSTER_NAME, *, log: bool = True) -> bool:
+        """Whether the connection's principal may perform an operation; always true without an authorizer.
+
+        Pass `log=False` if a denial only filters a listing or is followed by another check.
+        """
+        authorizer = self.authorizer
+        return authorizer is None or authorizer.allows(self.principal, self.peer.host, operation, resource, name, log)
+
 
 class DeferredResponse:
-    """A response that comes later. The handler completes it; the session was told to listen."""
+    """A response that the handler completes later. The session listens for it."""
 
     __slots__ = ("_on_complete", "cancel", "frame", "hurry", "is_complete", "response", "steps")
 
@@ -56,34 +70,34 @@ class DeferredResponse:
         self.cancel: Callable[[], None] | None = None
         """Called when the connection is lost first."""
         self.hurry: Callable[[], None] | None = None
-        """Called when the server wants to stop: answers with what there is."""
+        """Called at shutdown, to complete the response with what is available."""
         self.is_complete = False
         self.response: Message | None = None
         self.frame: Sequence[Part] = ()
-        """The response where it is encoded already."""
+        """The encoded response, if it has been encoded already."""
         self.steps: Steps[Settled] | None = None
-        """What is to be done for the response, now that the wait is over."""
+        """The work that remains after the wait."""
         self._on_complete: Callable[[], None] | None = None
 
     def complete(self, response: Message | None) -> None:
-        """Answer with `response`, or leave the request unanswered (None)."""
+        """Send `response`, or nothing if it is None."""
         self.response = response
         self.is_complete = True
         if self._on_complete is not None:
             self._on_complete()
 
     def go_on(self, steps: Steps[Settled]) -> None:
-        """End the wait: the steps come to the response. For answers that were come to in steps themselves."""
+        """End the wait and build the response in steps. Only for a deferred response that `Steps` returned."""
         self.steps = steps
         self.complete(None)
 
     def listen(self, on_complete: Callable[[], None]) -> None:
-        """Have `on_complete` called once the response is there (called by the session)."""
+        """Register the session's completion callback."""
         self._on_complete = on_complete
 
 
 def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[list[RowT]]:
-    """Find the row of each item, some at a time."""
+    """Build the response entry of each item, yielding every `ITEMS_PER_STEP` items."""
     rows: list[RowT] = []
     for item in items:
         rows.append(row(item))
@@ -95,4 +109,4 @@ def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[
 Settled = Message | DeferredResponse | None
 HandlerResult = Settled | Steps[Settled]
 Handler = Callable[[Any, RequestContext], HandlerResult]
-"""Takes the decoded request, of the class that belongs to its API."""
+"""Called with the decoded request of its API."""

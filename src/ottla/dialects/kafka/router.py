@@ -1,9 +1,8 @@
-"""The one table of served APIs: which handler answers which key in which versions. ApiVersions is answered from it.
+"""The table of supported APIs and their handlers, from which the ApiVersions response is built.
 
-An API that is not in the table is not announced, and whoever asks for it loses the connection, as in Kafka. Handlers
-and the messages that they speak are named, and imported when somebody first asks for them, since a start waits for
-nothing that it does not need; the rest follows, one by one, once the broker has run for a while. Then what it serves
-depends neither on a descriptor that is left nor on files that an upgrade has replaced meanwhile.
+A request for any other API closes the connection, as in Kafka. To keep startup short, a handler is imported on first
+use. The rest are imported once the broker has run for a while, so that serving them later depends neither on a free
+file descriptor nor on files that an upgrade may have replaced.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Final, NamedTuple, cast
 
+from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.handlers import api_versions
 from ottla.dialects.kafka.responses import Handler
 from ottla.protocol.apis import API, ApiKey
@@ -19,7 +19,7 @@ from ottla.protocol.messages.api_versions import ApiVersion, ApiVersionsResponse
 
 
 class Route(NamedTuple):
-    """How one API is served. With `is_pipelined` several of its requests may be in progress on a connection."""
+    """How one API is handled. With `is_pipelined` several of its requests may be in progress on a connection."""
 
     request: type[Message]
     min_version: int
@@ -86,28 +86,29 @@ HANDLERS: Final[dict[ApiKey, str]] = {
     ApiKey.REMOVE_RAFT_VOTER: "remove_raft_voter.handle",
     ApiKey.UNREGISTER_CONTROLLER: "unregister_controller.handle",
 }
-"""Module and function, below `handlers`, of every served API but ApiVersions, which is made from this."""
+"""The module in `handlers` and the function for every supported API except ApiVersions."""
 
 UNANNOUNCED: Final = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
-"""Served to whoever asks, as in Kafka, where they are announced only once something collects telemetry (KIP-714)."""
+"""Handled but not advertised: Kafka advertises them only when a telemetry receiver is configured (KIP-714)."""
 
 PIPELINED: Final = frozenset({ApiKey.PRODUCE})
 
 
 class Router:
-    """The table, ready for sessions. `unsupported_version` is the answer to an ApiVersions version we don't know."""
+    """The routes and the admission point that all Kafka connections of a broker share."""
 
-    __slots__ = ("known", "unsupported_version")
+    __slots__ = ("admission", "known", "unsupported_version")
 
-    def __init__(self) -> None:
+    def __init__(self, admission: Admission | None = None) -> None:
+        self.admission = admission or Admission()
         announced = sorted({*HANDLERS, ApiKey.API_VERSIONS} - UNANNOUNCED)
         answer_versions = api_versions.handler_for([_announced(key) for key in announced])
         self.known: dict[int, Route] = {ApiKey.API_VERSIONS: _route(ApiKey.API_VERSIONS, answer_versions)}
-        """The routes that somebody asked for already."""
+        """The routes whose handlers have been imported."""
         self.unsupported_version: ApiVersionsResponse = api_versions.unsupported_version()
 
     def find(self, api_key: int) -> Route | None:
-        """Return how an API is served, importing its handler if need be; None when it is not."""
+        """Return an API's route, importing its handler if necessary; None if the API is unsupported."""
         route = self.known.get(api_key)
         if route is None and api_key in HANDLERS:
             key = ApiKey(api_key)
@@ -115,14 +116,14 @@ class Router:
         return route
 
     def import_next(self) -> bool:
-        """Import one handler that nobody has asked for; False when none is left."""
+        """Import one more handler. Returns False if all were imported already."""
         missing = next((key for key in HANDLERS if key not in self.known), None)
         if missing is not None:
             self.find(missing)
         return missing is not None
 
     def served(self) -> dict[int, Route]:
-        """Return all routes, everything imported."""
+        """Import all handlers and return their routes."""
         return {key: route for key in sorted({*HANDLERS, *self.known}) if (route := self.find(key)) is not None}
 
 

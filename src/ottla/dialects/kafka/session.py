@@ -1,30 +1,28 @@
-"""One connection that speaks Kafka: frames to requests, requests to handlers, answers out in order.
+"""One Kafka connection: decodes requests, passes them through admission to handlers, and sends responses in order.
 
-Kafka's rule is one request at a time, in order. Produce is the exception that throughput needs: several may be in
-progress (appended, not yet durable), and their answers still leave in order. Any other request waits until all before
-it are answered, and nothing is begun after it until it is. While something must wait, or the peer does not read its
-answers, received frames are held, and beyond `HELD_BYTES` nothing more is received.
+Requests are handled one at a time, as in Kafka. The exception is Produce: several may be appended and waiting for a
+flush at once. While a request waits, or the client does not read its responses, received frames are buffered; beyond
+`HELD_BYTES` the socket is no longer read.
 
-Nobody else waits for long on what one connection asks, be it one huge request or very many small ones: requests are
-answered until the time slice ends, and one that has many elements is decoded, answered and encoded in
-steps, during which its connection's other requests wait.
+A connection yields to the others when its time slice ends. Large requests are decoded, handled and encoded in steps.
 
-What a client sends that is not Kafka, or not served, ends the connection, as in Kafka; ApiVersions alone is answered in
-every version.
+A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from functools import partial
 from typing import Final, NamedTuple, cast
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.clock import Timer
+from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS, handle_fast_path
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
+from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.session import Channel, Part
 from ottla.protocol.apis import ApiKey
@@ -38,43 +36,44 @@ from ottla.protocol.headers import (
 )
 
 HELD_BYTES: Final = 64 * 1024
-IN_PROGRESS_AT_MOST: Final = 1000
-"""Produce requests that wait for durability; a client that sends more is not read from until some are answered."""
+MAX_IN_FLIGHT: Final = 1000
+"""Produce requests that may wait for a flush before the connection stops processing more."""
 FLUSH_PARTS: Final = 16
 GENERAL_COST: Final = 8
-"""What a request that goes the general way counts for beside one of the usual form, about."""
-LOOK_AFTER: Final = 2 * GENERAL_COST
-"""What is done before it is asked whether the turn is over: for who sends one request at a time it never is."""
+"""The approximate cost of a request on the general path, in fast-path requests."""
+CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
+"""Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
 AT_ONCE_ELEMENTS: Final = 256
-"""A request whose arrays have more elements together is decoded and answered in steps."""
+"""A request with more array elements in total is processed in steps."""
 AT_ONCE_BYTES: Final = 1024 * 1024
-"""The same for bytes; Kafka's producers send at most this much, unless told otherwise."""
+"""A larger request is processed in steps. This is the default max.request.size of Kafka's producer."""
 MOST_ELEMENTS: Final = 1_000_000
-"""Elements that the arrays of one request may have together: each costs some hundred bytes while it is answered."""
+"""The limit on array elements in one request: each takes a few hundred bytes while it is handled."""
 
 _log = logging.getLogger(__name__)
 
 
 class Slot(NamedTuple):
-    """The place of an answer in the order of the requests."""
+    """A response's position in request order."""
 
-    api_key: int
-    api_version: int
-    correlation_id: int
-    answer: DeferredResponse
+    exchange: Exchange
+    deferred: DeferredResponse
 
 
 class KafkaSession:
     """The `Session` of a Kafka connection."""
 
     __slots__ = (
+        "_admission",
         "_channel",
         "_context",
+        "_delay",
         "_is_advancing",
-        "_is_alone",
+        "_is_closed",
+        "_is_exclusive",
         "_is_finishing",
-        "_is_over",
-        "_is_waiting",
+        "_is_yielding",
+        "_mute",
         "_out",
         "_parked",
         "_reader",
@@ -88,21 +87,25 @@ class KafkaSession:
     def __init__(self, router: Router, context: RequestContext, channel: Channel, reader: FrameReader) -> None:
         self._router = router
         self._routes = router.known
+        self._admission = router.admission
         self._context = context
         self._channel = channel
         self._reader = reader
         self._out: list[Part] = []
         self._slots: deque[Slot] = deque()
-        self._parked: memoryview | None = None  # a frame that waits until all before it are answered
+        self._parked: memoryview | None = None  # a frame that waits for all earlier responses
         self._time_slices = context.broker.time_slices
-        self._is_waiting = False  # until the loop's next turn
-        self._work: DeferredResponse | None = None  # of a request that is answered in steps
-        self._is_alone = False  # the request in progress allows no other beside it
+        self._is_yielding = False  # until the next event-loop iteration
+        self._work: DeferredResponse | None = None  # of the request that is processed in steps
+        self._mute: Timer | None = None  # ends the throttle time
+        self._delay: Timer | None = None  # ends the delay of the last request's response
+        self._is_exclusive = False  # the request in progress is not pipelined
         self._is_advancing = False
         self._is_finishing = False
-        self._is_over = False
+        self._is_closed = False
+        self._admission.on_connect(context)
 
-    # -- what the stream calls ------------------------------------------------------------------------------------
+    # -- called by the stream -------------------------------------------------------------------------------------
 
     def get_buffer(self) -> memoryview:
         return self._reader.get_buffer()
@@ -112,7 +115,7 @@ class KafkaSession:
         self._advance()
 
     def ended(self) -> bool:
-        """A client that ends its sending is gone: none half-closes."""
+        """Kafka clients never half-close, so end of input means that the client is gone."""
         return False
 
     def resume(self) -> None:
@@ -121,87 +124,111 @@ class KafkaSession:
     def finish(self) -> None:
         self._is_finishing = True
         for slot in list(self._slots):
-            if slot.answer.hurry is not None and not slot.answer.is_complete:
-                slot.answer.hurry()
+            slot.exchange.delay_seconds = 0.0
+            if slot.deferred.hurry is not None and not slot.deferred.is_complete:
+                slot.deferred.hurry()
+        if self._delay is not None:
+            self._settle()
         self._maybe_close()
 
     def lost(self) -> None:
-        self._is_over = True
+        self._is_closed = True
         slots, self._slots = self._slots, deque()
         for slot in slots:
-            if slot.answer.cancel is not None and not slot.answer.is_complete:
-                slot.answer.cancel()
+            _discard(slot.exchange, slot.deferred)
+        for timer in (self._mute, self._delay):
+            if timer is not None:
+                timer.cancel()
         self._parked = None
         self._reader.close()
+        self._admission.on_disconnect(self._context)
 
     # -- requests -------------------------------------------------------------------------------------------------
 
     def _must_wait(self) -> bool:
         return (
-            self._is_alone
-            or self._is_waiting
+            self._is_exclusive
+            or self._is_yielding
             or self._is_finishing
-            or self._is_over
+            or self._is_closed
+            or self._mute is not None
+            or self._delay is not None
             or self._channel.is_congested
             or (self._parked is not None and bool(self._slots))
-            or len(self._slots) >= IN_PROGRESS_AT_MOST
+            or len(self._slots) >= MAX_IN_FLIGHT
         )
 
     def _advance(self) -> None:
-        """Handle received frames as far as that is allowed now, and send what they gave."""
+        """Handle as many received frames as is allowed now, and send their responses."""
         if self._is_advancing:
             return
         self._is_advancing = True
         try:
             self._handle_frames()
         except Exception as error:
-            self._end_because(error, after_answers=True)
+            self._close_because(error, after_responses=True)
         finally:
             self._is_advancing = False
 
     def _handle_frames(self) -> None:
-        looked_after = 0
+        unchecked = 0
         while not self._must_wait():
-            done = self._handle_next()
-            if not done:
+            cost = self._handle_next()
+            if not cost:
                 self._flush()
                 self._channel.resume_reading()
                 return
-            if done >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
+            if cost >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
                 self._flush()
-            looked_after += done
-            if looked_after >= LOOK_AFTER:
-                looked_after = LOOK_AFTER - GENERAL_COST
+            unchecked += cost
+            if unchecked >= CHECK_SLICE_AFTER:
+                unchecked = CHECK_SLICE_AFTER - GENERAL_COST
                 if self._time_slices.is_over():
-                    self._is_waiting = True
-                    self._time_slices.wait(self._take_turn)
+                    self._is_yielding = True
+                    self._time_slices.wait(self._next_slice)
         reader = self._reader
         self._flush()
         reader.hold()
-        if self._is_over:
+        if self._is_closed:
             reader.close()
-        elif self._is_waiting or self._work is not None or reader.pending_bytes > HELD_BYTES:
-            self._channel.pause_reading()  # also lest the peer's end be read before what it had sent until then is done
+        elif self._is_yielding or self._work is not None or self._mute is not None or reader.pending_bytes > HELD_BYTES:
+            self._channel.pause_reading()  # also keeps end of input from overtaking the buffered requests
 
-    def _take_turn(self) -> None:
-        self._is_waiting = False
+    def _next_slice(self) -> None:
+        self._is_yielding = False
         self._advance()
 
     def _handle_next(self) -> int:
-        """Do what the next frames ask, or begin to; returns what that counts for, 0 when none is there."""
+        """Handle the next frames, or begin to. Returns their cost; 0 if no complete frame is buffered."""
         frame, self._parked = self._parked, None
         if frame is None:
             if not self._slots:
-                answered, is_next_general = handle_fast_path(self._reader, self._context, self._out)
+                handled, is_next_general = self._try_fast_path()
                 if not is_next_general:
-                    return answered
+                    return handled
             frame = self._reader.next_frame()
             if frame is None:
                 return 0
-        self._handle_any(frame)
+        self._handle_general(frame)
         return GENERAL_COST
 
-    def _handle_any(self, frame: memoryview) -> None:
+    def _try_fast_path(self) -> tuple[int, bool]:
+        admission, context, reader = self._admission, self._context, self._reader
+        if not admission.is_active:
+            return handle_fast_path(reader, context, self._out)
+        pending_bytes = reader.pending_bytes
+        if not pending_bytes or not admission.allows_fast_path(context):
+            return 0, True
+        clock = context.broker.clock
+        started_at = clock.monotonic()
+        handled, is_next_general = handle_fast_path(reader, context, self._out)
+        if handled:
+            admission.on_fast_path(
+                context, handled, pending_bytes - reader.pending_bytes, clock.monotonic() - started_at
+            )
+        return handled, is_next_general
+
+    def _handle_general(self, frame: memoryview) -> None:
         header, body_at = decode_request_header(frame)
         route = self._routes.get(header.api_key) or self._router.find(header.api_key)
         if route is None:
@@ -210,188 +237,214 @@ class KafkaSession:
             self._parked = memoryview(bytes(frame))
             return
         if not route.min_version <= header.api_version <= route.max_version:
-            self._answer_unsupported(header)
+            self._respond_unsupported(header)
             return
         context = self._context
         context.api_key = header.api_key
         context.api_version = header.api_version
         context.client_id = header.client_id
         context.is_long = False
+        exchange = Exchange(context, header, len(frame))
         if len(frame) > AT_ONCE_BYTES:
-            self._work_on(header, route, self._do_all(header, route, self._reader.detach(frame), body_at))
+            self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
         try:
             request = decode(route.request, header.api_version, frame, body_at, AT_ONCE_ELEMENTS)
         except TooManyElements:
-            self._work_on(header, route, self._do_all(header, route, self._reader.detach(frame), body_at))
+            self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
-        answer = route.handle(request, context)
-        if answer is None or isinstance(answer, (Message, DeferredResponse)):
-            self._take(header, route, answer)
+        result = self._dispatch(exchange, route, request)
+        if result is None or isinstance(result, (Message, DeferredResponse)):
+            self._respond(exchange, route, result)
         else:
-            self._begin(header, route, answer)
+            self._first_step(exchange, route, result)
 
-    def _begin(self, header: RequestHeader, route: Route, steps: Steps[Settled]) -> None:
-        """Do the first of a handler's steps, which for nearly all requests is the only one."""
+    def _dispatch(self, exchange: Exchange, route: Route, request: Message) -> HandlerResult:
+        """Call the handler, unless an interceptor responds instead."""
+        if self._admission.is_active:
+            response = self._admission.on_request(exchange, request)
+            if exchange.delay_seconds:
+                deadline = exchange.started_at + exchange.delay_seconds
+                self._delay = self._context.broker.timers.call_at(deadline, partial(self._end_delay, exchange))
+            if response is not None:
+                return response
+        return route.handle(request, self._context)
+
+    def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
+        """Run a handler's first step, which for nearly all requests is the only one."""
         try:
             next(steps)
         except StopIteration as end:
-            answer: Settled = end.value
-            if isinstance(answer, DeferredResponse):
-                self._work_on(header, route, self._encode(header, answer))
+            result: Settled = end.value
+            if isinstance(result, DeferredResponse):
+                self._run_steps(exchange, route, self._encode(exchange, result))
             else:
-                self._take(header, route, answer)
+                self._respond(exchange, route, result)
         else:
-            self._work_on(header, route, self._do_rest(header, steps))
+            self._run_steps(exchange, route, self._remaining_steps(exchange, steps))
 
-    def _take(self, header: RequestHeader, route: Route, answer: Settled) -> None:
-        """Send what a handler came to, or wait for it."""
-        if isinstance(answer, Message):
-            self._answer(header, answer)
-        elif answer is not None:
-            self._answer_later(header, route, answer)
-
-    # -- requests that are answered in steps ----------------------------------------------------------------------
-
-    def _work_on(self, header: RequestHeader, route: Route, steps: Steps[Settled]) -> None:
-        """Do the steps of the last request that was taken; where that takes another turn, nothing else is begun."""
-        work = self._time_slices.run(steps, partial(self._take_result, header, route), self._give_up)
-        if not work.is_over:
-            self._work = self._new_slot(header)
-            self._is_alone = True
-
-    def _new_slot(self, header: RequestHeader) -> DeferredResponse:
-        later = DeferredResponse()
-        later.listen(self._settle)
-        self._slots.append(Slot(header.api_key, header.api_version, header.correlation_id, later))
-        return later
-
-    def _do_all(self, header: RequestHeader, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
-        """Decode and answer a large request."""
-        request = yield from decode_in_steps(route.request, header.api_version, frame, body_at, MOST_ELEMENTS)
-        self._context.is_long = True
-        answer = route.handle(request, self._context)
-        if isinstance(answer, Generator):
-            return (yield from self._do_rest(header, answer))
-        return (yield from self._encode(header, answer))
-
-    def _do_rest(self, header: RequestHeader, steps: Steps[Settled]) -> Steps[Settled]:
-        answer = yield from steps
-        return (yield from self._encode(header, answer))
-
-    def _encode(self, header: RequestHeader, answer: Settled) -> Steps[Settled]:
-        """Encode a response in steps as well, if it took more than this turn to find it."""
-        while isinstance(answer, DeferredResponse) and answer.steps is not None:  # the wait was over before it began
-            answer = yield from answer.steps
-        if self._work is None or not isinstance(answer, Message):
-            return answer
-        encoded = DeferredResponse()
-        encoded.frame = cast(
-            "list[Part]",
-            (
-                yield from encode_response_frame_in_steps(
-                    header.api_key, header.api_version, header.correlation_id, answer
-                )
-            ),
-        )
-        encoded.complete(answer)
-        return encoded
-
-    def _take_result(self, header: RequestHeader, route: Route, answer: Settled) -> None:
-        """The steps are done, at once or in a later turn."""
-        later, self._work = self._work, None
-        if self._is_over:
-            _drop(answer)
-        elif isinstance(answer, DeferredResponse) and not answer.is_complete:
-            self._wait_for(header, route, answer, later or self._new_slot(header))
-        elif later is None:
-            self._take(header, route, answer)
-        elif isinstance(answer, DeferredResponse):
-            later.frame = answer.frame
-            later.complete(answer.response)
-        else:
-            later.complete(answer)
-
-    def _wait_for(self, header: RequestHeader, route: Route, answer: DeferredResponse, later: DeferredResponse) -> None:
-        """What the steps came to is still to be waited for."""
-        self._is_alone = not route.is_pipelined
-        later.cancel, later.hurry = answer.cancel, answer.hurry
-        answer.listen(partial(self._go_on, header, route, answer, later))
-        if self._is_finishing and later.hurry is not None:
-            later.hurry()
-        elif not self._is_alone:
-            self._advance()
-
-    def _go_on(self, header: RequestHeader, route: Route, answer: DeferredResponse, later: DeferredResponse) -> None:
-        """The wait is over; there may be more to do."""
-        if answer.steps is None:
-            later.complete(answer.response)
-            return
-        self._work = later
-        later.cancel = later.hurry = None
-        steps = self._do_rest(header, answer.steps)
-        self._time_slices.run(steps, partial(self._take_result, header, route), self._give_up)
-
-    def _give_up(self, error: Exception) -> None:
-        if self._work is not None:
-            self._work = None
-            if self._slots:  # they are gone with a lost connection
-                self._slots.pop()
-        self._end_because(error, after_answers=True)
-
-    def _answer_unsupported(self, header: RequestHeader) -> None:
-        """Only ApiVersions is answered in a version that is not served, in the layout of version 0 (KIP-511)."""
+    def _respond_unsupported(self, header: RequestHeader) -> None:
+        """An unsupported version of ApiVersions gets a response in version 0 (KIP-511)."""
         if header.api_key != ApiKey.API_VERSIONS:
             raise CloseConnection
-        self._say(header.api_key, 0, header.correlation_id, self._router.unsupported_version)
+        frame = encode_response_frame(header.api_key, 0, header.correlation_id, self._router.unsupported_version)
+        self._out += cast("list[Part]", frame)
 
-    # -- answers --------------------------------------------------------------------------------------------------
+    # -- requests that are processed in steps ---------------------------------------------------------------------
 
-    def _answer(self, header: RequestHeader, response: Message) -> None:
-        if self._slots:
-            later = DeferredResponse()
-            later.complete(response)
-            self._slots.append(Slot(header.api_key, header.api_version, header.correlation_id, later))
+    def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
+        """Run the latest request's steps. If they outlast the time slice, later requests wait."""
+        work = self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
+        if not work.is_over:
+            self._work = self._new_slot(exchange)
+            self._is_exclusive = True
+
+    def _new_slot(self, exchange: Exchange) -> DeferredResponse:
+        deferred = DeferredResponse()
+        deferred.listen(self._settle)
+        self._slots.append(Slot(exchange, deferred))
+        return deferred
+
+    def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
+        request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MOST_ELEMENTS)
+        self._context.is_long = True
+        result = self._dispatch(exchange, route, request)
+        if isinstance(result, Generator):
+            return (yield from self._remaining_steps(exchange, result))
+        return (yield from self._encode(exchange, result))
+
+    def _remaining_steps(self, exchange: Exchange, steps: Steps[Settled]) -> Steps[Settled]:
+        result = yield from steps
+        return (yield from self._encode(exchange, result))
+
+    def _encode(self, exchange: Exchange, result: Settled) -> Steps[Settled]:
+        """Encode a response in steps too, if building it took more than one time slice."""
+        while isinstance(result, DeferredResponse) and result.steps is not None:  # the wait has already ended
+            result = yield from result.steps
+        if self._work is None or not isinstance(result, Message):
+            return result
+        if exchange.request is not None and not self._is_closed:
+            self._admission.on_response(exchange, result)
+        header = exchange.header
+        frame = yield from encode_response_frame_in_steps(
+            header.api_key, header.api_version, header.correlation_id, result
+        )
+        encoded = DeferredResponse()
+        encoded.frame = cast("list[Part]", frame)
+        encoded.complete(result)
+        return encoded
+
+    def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
+        slot, self._work = self._work, None
+        if self._is_closed:
+            if isinstance(result, DeferredResponse):
+                _discard(exchange, result)
+        elif isinstance(result, DeferredResponse) and not result.is_complete:
+            self._wait_for(exchange, route, result, slot or self._new_slot(exchange))
+        elif slot is None:
+            self._respond(exchange, route, result)
+        elif isinstance(result, DeferredResponse):
+            slot.frame = result.frame
+            slot.complete(result.response)
         else:
-            self._say(header.api_key, header.api_version, header.correlation_id, response)
+            slot.complete(result)
 
-    def _answer_later(self, header: RequestHeader, route: Route, answer: DeferredResponse) -> None:
-        if answer.is_complete and answer.response is not None:
-            self._answer(header, answer.response)
-        elif not answer.is_complete:
-            self._slots.append(Slot(header.api_key, header.api_version, header.correlation_id, answer))
-            self._is_alone = not route.is_pipelined
-            answer.listen(self._settle)
+    def _wait_for(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
+        """The steps ended in a deferred response."""
+        self._is_exclusive = not route.is_pipelined
+        slot.cancel, slot.hurry = result.cancel, result.hurry
+        result.listen(partial(self._after_wait, exchange, route, result, slot))
+        if self._is_finishing and slot.hurry is not None:
+            slot.hurry()
+        elif not self._is_exclusive:
+            self._advance()
+
+    def _after_wait(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
+        if result.steps is None:
+            slot.complete(result.response)
+            return
+        self._work = slot
+        slot.cancel = slot.hurry = None
+        steps = self._remaining_steps(exchange, result.steps)
+        self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
+
+    def _on_steps_failed(self, error: Exception) -> None:
+        if self._work is not None:
+            self._work = None
+            if self._slots:  # empty if the connection was lost
+                self._slots.pop()
+        self._close_because(error, after_responses=True)
+
+    # -- responses ------------------------------------------------------------------------------------------------
+
+    def _respond(self, exchange: Exchange, route: Route, result: Settled) -> None:
+        """Send a handler's result, or queue it until it is complete and next in order."""
+        if isinstance(result, DeferredResponse) and not result.is_complete:
+            self._slots.append(Slot(exchange, result))
+            self._is_exclusive = not route.is_pipelined
+            result.listen(self._settle)
+            return
+        response = result.response if isinstance(result, DeferredResponse) else result
+        if response is not None and (self._slots or exchange.delay_seconds):
+            deferred = DeferredResponse()
+            deferred.complete(response)
+            self._slots.append(Slot(exchange, deferred))
+        else:
+            self._send(exchange, response, ())
 
     def _settle(self) -> None:
-        """An answer is there: send it and those behind it that waited for their turn, then go on."""
-        if self._is_over:
+        """Send the completed responses at the head of the queue, then continue with buffered requests."""
+        if self._is_closed:
             return
         try:
-            self._take_settled()
+            self._send_completed()
         except Exception as error:
-            self._end_because(error)
+            self._close_because(error)
             return
         if not self._is_advancing:
             self._flush()
             self._advance()
             self._maybe_close()
 
-    def _take_settled(self) -> None:
+    def _send_completed(self) -> None:
         slots = self._slots
-        while slots and slots[0].answer.is_complete:
+        while slots and slots[0].deferred.is_complete and not slots[0].exchange.delay_seconds:
             slot = slots.popleft()
-            response = slot.answer.response
-            if slot.answer.frame:
-                self._out += slot.answer.frame
-            elif response is not None:
-                self._say(slot.api_key, slot.api_version, slot.correlation_id, response)
+            self._send(slot.exchange, slot.deferred.response, slot.deferred.frame)
         if not slots:
-            self._is_alone = False
+            self._is_exclusive = False
 
-    def _say(self, api_key: int, api_version: int, correlation_id: int, response: Message) -> None:
-        """Encode a response; it leaves with the next flush. Records in it are bytes or leased spans of files."""
-        self._out += cast("list[Part]", encode_response_frame(api_key, api_version, correlation_id, response))
+    def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
+        """Queue a response for the next flush. `frame` is empty unless `_encode` has dealt with it."""
+        if not frame:
+            if exchange.request is not None:
+                self._admission.on_response(exchange, response)
+            frame = _frame_of(exchange, response)
+        if exchange.drops_response:
+            _release(frame)
+        else:
+            self._out += frame
+        if exchange.closes_connection:
+            raise CloseConnection
+        if exchange.throttle_ms:
+            self._throttle(exchange.throttle_ms)
+
+    def _throttle(self, throttle_ms: int) -> None:
+        broker = self._context.broker
+        deadline = broker.clock.monotonic() + throttle_ms / 1000
+        if self._mute is not None:
+            deadline = max(deadline, self._mute.deadline)
+            self._mute.cancel()
+        self._mute = broker.timers.call_at(deadline, self._end_throttle)
+
+    def _end_throttle(self) -> None:
+        self._mute = None
+        self._advance()
+
+    def _end_delay(self, exchange: Exchange) -> None:
+        self._delay = None
+        exchange.delay_seconds = 0.0
+        self._settle()
 
     def _flush(self) -> None:
         out = self._out
@@ -405,39 +458,50 @@ class KafkaSession:
             self._channel.write_parts(out)
 
     def _maybe_close(self) -> None:
-        if self._is_finishing and not self._slots and not self._is_over:
-            self._end()
+        if self._is_finishing and not self._slots and not self._is_closed:
+            self._close()
 
-    def _end_because(self, error: Exception, *, after_answers: bool = False) -> None:
-        """End the connection: the client is not understood, must be told so that way, or met a fault of ours.
+    def _close_because(self, error: Exception, *, after_responses: bool = False) -> None:
+        """Close the connection after a malformed request, a `CloseConnection` or an internal error.
 
-        What was asked before a request that ends it is answered first, as by Kafka, who would not have read on yet.
+        With `after_responses`, earlier requests get their responses first: Kafka would not have read further yet.
         """
         peer = self._context.peer.host
         if isinstance(error, (InvalidFrame, DecodeError)):
             _log.info("connection ended: %s", error, extra={"peer": peer})
         elif not isinstance(error, CloseConnection):
-            _log.error("connection ended: a request met a fault", exc_info=error, extra={"peer": peer})
-        if after_answers and self._slots:
-            self._flush()  # what is answered is not to wait for them, nor be kept should the peer be gone first
+            _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})
+        if after_responses and self._slots:
+            self._flush()  # finished responses must not wait, nor hold their spans if the client disconnects first
             self._is_finishing = True
         else:
-            self._end()
+            self._close()
 
-    def _end(self) -> None:
-        """Send what was answered, then close, unless that was done or the peer is gone."""
-        if self._is_over:
+    def _close(self) -> None:
+        if self._is_closed:
             return
         self._flush()
-        self._is_over = True
+        self._is_closed = True
         self._channel.close()
 
 
-def _drop(answer: Settled) -> None:
-    """Nobody is left to hear an answer: give back what it holds."""
-    if isinstance(answer, DeferredResponse):
-        if answer.cancel is not None and not answer.is_complete:
-            answer.cancel()
-        for part in answer.frame:
-            if not isinstance(part, (bytes, memoryview)):
-                part.release()
+def _frame_of(exchange: Exchange, response: Message | None) -> Sequence[Part]:
+    if response is None:
+        return ()
+    header = exchange.header
+    frame = encode_response_frame(header.api_key, header.api_version, header.correlation_id, response)
+    return cast("list[Part]", frame)
+
+
+def _discard(exchange: Exchange, deferred: DeferredResponse) -> None:
+    """Cancel a response that can no longer be sent, or release its file spans."""
+    if deferred.is_complete:
+        _release(deferred.frame or _frame_of(exchange, deferred.response))
+    elif deferred.cancel is not None:
+        deferred.cancel()
+
+
+def _release(frame: Sequence[Part]) -> None:
+    for part in frame:
+        if not isinstance(part, (bytes, memoryview)):
+            part.release()

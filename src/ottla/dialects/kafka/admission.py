@@ -1,0 +1,125 @@
+"""The admission point: every Kafka request passes it, on the general path and on the Produce fast path.
+
+Authentication, authorization, quotas, metrics and injected faults attach here as interceptors. With none attached, a
+request pays only for checking `Admission.is_active`. All hooks run on the event loop and must not block.
+"""
+
+from __future__ import annotations
+
+from mypy_extensions import mypyc_attr
+
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.protocol.codec import Message
+from ottla.protocol.headers import RequestHeader
+
+
+class Exchange:
+    """One request on the general path, from its arrival until its response is sent.
+
+    `context` belongs to the connection and may already describe a later request; `header` describes this one.
+    """
+
+    def __init__(self, context: RequestContext, header: RequestHeader, request_bytes: int) -> None:
+        self.context = context
+        self.header = header
+        self.request_bytes = request_bytes
+        self.request: Message | None = None
+        """Set if interceptors saw the request. Its record bytes are valid only during `on_request`."""
+        self.started_at = 0.0
+        """When the request was admitted, in monotonic seconds."""
+        self.delay_seconds = 0.0
+        """Set in `on_request` to hold the response back. The request itself takes effect at once."""
+        self.throttle_ms = 0
+        """Set to report a throttle time and to process nothing from the connection for that long (KIP-219)."""
+        self.drops_response = False
+        """Set to discard the response."""
+        self.closes_connection = False
+        """Set to close the connection once the response has been sent or discarded."""
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Interceptor:
+    """Observes or alters requests. Subclasses override the hooks that they need."""
+
+    def on_connect(self, context: RequestContext) -> None:
+        """A connection was accepted. `context` identifies it until `on_disconnect`."""
+
+    def on_disconnect(self, context: RequestContext) -> None:
+        """A connection was closed, possibly one that was accepted before this interceptor was attached."""
+
+    def on_request(self, exchange: Exchange) -> Settled:
+        """Return None to admit a decoded request, or a response to send instead of calling the handler.
+
+        Raises:
+            CloseConnection: To disconnect without handling the request.
+        """
+        return None
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        """A response is about to be encoded and may be changed in place. It is None for Produce with acks=0.
+
+        Also called if an earlier interceptor responded, in which case this one's `on_request` was not.
+        """
+
+    def allows_fast_path(self, context: RequestContext) -> bool:
+        """Whether the connection's next Produce requests may bypass `on_request` and `on_response`."""
+        return False
+
+    def on_fast_path(self, context: RequestContext, requests: int, request_bytes: int, seconds: float) -> None:
+        """Produce requests succeeded on the fast path. Those that fail are repeated on the general path."""
+
+
+class Admission:
+    """The interceptors of one broker. Requests visit them in order, responses in reverse order."""
+
+    __slots__ = ("_interceptors", "is_active")
+
+    def __init__(self) -> None:
+        self._interceptors: list[Interceptor] = []  # replaced, never mutated: a hook may attach or detach
+        self.is_active = False
+
+    def attach(self, interceptor: Interceptor, *, first: bool = False) -> None:
+        """Add an interceptor, also for existing connections."""
+        self._interceptors = [interceptor, *self._interceptors] if first else [*self._interceptors, interceptor]
+        self.is_active = True
+
+    def detach(self, interceptor: Interceptor) -> None:
+        self._interceptors = [other for other in self._interceptors if other is not interceptor]
+        self.is_active = bool(self._interceptors)
+
+    def on_connect(self, context: RequestContext) -> None:
+        for interceptor in self._interceptors:
+            interceptor.on_connect(context)
+
+    def on_disconnect(self, context: RequestContext) -> None:
+        for interceptor in self._interceptors:
+            interceptor.on_disconnect(context)
+
+    def on_request(self, exchange: Exchange, request: Message) -> Settled:
+        """Return the response of the first interceptor that has one; None if all admit the request."""
+        exchange.request = request
+        exchange.started_at = exchange.context.broker.clock.monotonic()
+        for interceptor in self._interceptors:
+            response = interceptor.on_request(exchange)
+            if response is not None:
+                return response
+        return None
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        for interceptor in reversed(self._interceptors):
+            interceptor.on_response(exchange, response)
+        if exchange.throttle_ms and response is not None:
+            _report_throttle(response, exchange)
+
+    def allows_fast_path(self, context: RequestContext) -> bool:
+        return all(interceptor.allows_fast_path(context) for interceptor in self._interceptors)
+
+    def on_fast_path(self, context: RequestContext, requests: int, request_bytes: int, seconds: float) -> None:
+        for interceptor in self._interceptors:
+            interceptor.on_fast_path(context, requests, request_bytes, seconds)
+
+
+def _report_throttle(response: Message, exchange: Exchange) -> None:
+    for field in type(response).SCHEMA.fields:
+        if field.name == "throttle_time_ms" and exchange.header.api_version in field.versions:
+            setattr(response, field.name, exchange.throttle_ms)

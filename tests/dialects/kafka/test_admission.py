@@ -1,0 +1,109 @@
+"""Interceptors see every request, on both paths, and can reject, delay, throttle or drop it."""
+
+import pytest
+
+from ottla.broker.metadata.create_topics import NewTopic
+from ottla.dialects.kafka.admission import Interceptor
+from ottla.dialects.kafka.router import Router
+from ottla.dialects.kafka.session import AT_ONCE_ELEMENTS, KafkaSession
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.connection import FrameReader, ReceiveBuffers
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.protocol.messages.produce import ProduceResponse
+from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.test_session import TOPIC, Conversation, base_offsets, produce
+
+
+class Scripted(Interceptor):
+    """Applies `effects` to the first request, and records the responses."""
+
+    def __init__(self, response=None, *, is_fast=False, **effects):
+        self.response, self.is_fast, self.effects, self.seen = response, is_fast, effects, []
+
+    def on_request(self, exchange):
+        while self.effects:
+            setattr(exchange, *self.effects.popitem())
+        return self.response
+
+    def on_response(self, exchange, response):
+        self.seen.append(type(response).__name__)
+
+    def allows_fast_path(self, context):
+        return self.is_fast
+
+    def on_fast_path(self, context, requests, request_bytes, seconds):
+        self.seen.append((requests, request_bytes))
+
+
+@pytest.fixture
+def connect(tmp_path):
+    def connect(interceptor):
+        bench = Bench(tmp_path, ottla_flush_policy="os")
+        bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
+        talk, router = Conversation(bench), Router()
+        talk.session = KafkaSession(router, bench.context(-1), talk.channel, FrameReader(ReceiveBuffers()))
+        router.admission.attach(interceptor)
+        return talk
+
+    return connect
+
+
+def produce_twice(talk):
+    frames = talk.frame(ApiKey.PRODUCE, 9, produce()) + talk.frame(ApiKey.PRODUCE, 9, produce())
+    talk.send(frames)
+    return len(frames)
+
+
+def end_offset(talk):
+    return talk.bench.broker.partition(TOPIC, 0).offsets().log_end_offset
+
+
+def test_every_request_is_reported_once(connect):
+    talk = connect(interceptor := Scripted(is_fast=True))
+    size = produce_twice(talk)
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(topic="missing")))
+    large = MetadataRequest(topics=[MetadataRequestTopic(name=TOPIC)] * (AT_ONCE_ELEMENTS + 1))
+    talk.send(talk.frame(ApiKey.METADATA, 9, large))
+
+    assert interceptor.seen == [(2, size), "ProduceResponse", "MetadataResponse"]
+
+
+def test_a_rejected_request_takes_no_effect(connect):
+    talk = connect(Scripted(ProduceResponse()))
+    produce_twice(talk)
+
+    assert [one.message for one in talk.answers()] == [ProduceResponse()] * 2
+    assert end_offset(talk) == 0
+
+
+def test_a_delayed_response_keeps_its_order(connect):
+    talk = connect(Scripted(delay_seconds=2.0))
+    produce_twice(talk)
+    assert not talk.answers()
+
+    talk.bench.advance(2)
+    assert base_offsets(talk.answers()) == [0, 1]
+
+
+def test_shutdown_ends_a_delay(connect):
+    talk = connect(Scripted(delay_seconds=2.0))
+    produce_twice(talk)
+    talk.session.finish()
+
+    assert (base_offsets(talk.answers()), talk.channel.is_closed) == ([0], True)
+
+
+def test_a_throttled_connection_is_muted_after_its_response(connect):
+    talk = connect(Scripted(throttle_ms=500))
+    produce_twice(talk)
+    assert ([one.message.throttle_time_ms for one in talk.answers()], end_offset(talk)) == ([500], 1)
+
+    talk.bench.advance(0.5)
+    assert (base_offsets(talk.answers()), talk.channel.is_reading) == ([1], True)
+
+
+def test_a_response_is_dropped_after_the_request_took_effect(connect):
+    talk = connect(Scripted(drops_response=True, closes_connection=True))
+    produce_twice(talk)
+
+    assert (talk.answers(), talk.channel.is_closed, end_offset(talk)) == ([], True, 1)
