@@ -1,1 +1,1 @@
-"""One file per API: from a decoded request to one call on `Broker`, and from its answer to a response."""
+"""One module per API: each maps a decoded request to calls on `Broker`, and their result to a response."""

@@ -1,4 +1,4 @@
-"""AddRaftVoter v0 and v1: have another node vote on the metadata (KIP-853). This node votes alone, and stays alone."""
+"""AddRaftVoter v0 and v1 (KIP-853). Always fails: this node is the metadata quorum's only voter."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AlterClientQuotas v0 and v1: set and remove limits of users, client ids and addresses (KIP-546)."""
+"""AlterClientQuotas v0 and v1: set and remove quotas of users, client ids and IP addresses (KIP-546)."""
 
 from __future__ import annotations
 

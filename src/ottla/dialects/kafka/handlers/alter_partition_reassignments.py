@@ -1,4 +1,4 @@
-"""AlterPartitionReassignments v0 and v1: which brokers shall have a partition (KIP-455, KIP-860)."""
+"""AlterPartitionReassignments v0 and v1: change the replicas of partitions (KIP-455, KIP-860)."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ def handle(
         response = _response(request, ())
         response.error_message = ""
         return response
-    asked = [
+    requested = [
         Reassignment(topic.name, partition.partition_index, partition.replicas)
         for topic in request.topics
         for partition in topic.partitions
     ]
     try:
         committed = context.broker.administration.reassign_partitions(
-            asked, allow_replication_factor_change=request.allow_replication_factor_change
+            requested, allow_replication_factor_change=request.allow_replication_factor_change
         )
     except KafkaError as error:
-        return _response(request, [error] * len(asked))
+        return _response(request, [error] * len(requested))
     return when_durable(
         committed.ticket,
         _response(request, committed.answer),
-        lambda error: _response(request, [error] * len(asked)),
+        lambda error: _response(request, [error] * len(requested)),
     )
 
 
@@ -58,5 +58,5 @@ def _row(number: int, error: KafkaError | None) -> ReassignablePartitionResponse
     row = ReassignablePartitionResponse(partition_index=number, error_message=None)
     if error is not None:
         row.error_code = error.code
-        row.error_message = error.message  # a reassignment that is not under way gets none, as in Kafka
+        row.error_message = error.message  # null for NO_REASSIGNMENT_IN_PROGRESS, as in Kafka
     return row

@@ -1,6 +1,6 @@
-"""AlterReplicaLogDirs v1 and v2: which log directory shall have which partitions (KIP-113).
+"""AlterReplicaLogDirs v1 and v2: move partitions between log directories (KIP-113).
 
-Each partition has one row. Of a partition that is asked for twice the last directory counts.
+A partition that is listed twice gets one result, for the last directory.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ def handle(request: AlterReplicaLogDirsRequest, context: RequestContext) -> Alte
     topics: dict[str, AlterReplicaLogDirTopicResult] = {}
     for partition, path in wanted.items():
         topic = topics.setdefault(partition.topic, AlterReplicaLogDirTopicResult(topic_name=partition.topic))
-        code = _keep(context, path, partition)
+        code = _move(context, path, partition)
         topic.partitions.append(AlterReplicaLogDirPartitionResult(partition_index=partition.partition, error_code=code))
     return AlterReplicaLogDirsResponse(results=list(topics.values()))
 
 
-def _keep(context: RequestContext, path: str, partition: TopicPartition) -> int:
+def _move(context: RequestContext, path: str, partition: TopicPartition) -> int:
     try:
         context.broker.administration.keep_log_in(path, partition)
     except KafkaError as error:

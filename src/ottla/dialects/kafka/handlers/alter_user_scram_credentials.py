@@ -1,4 +1,4 @@
-"""AlterUserScramCredentials v0: set and delete what proves users' passwords (KIP-554)."""
+"""AlterUserScramCredentials v0: set and delete SCRAM credentials (KIP-554)."""
 
 from __future__ import annotations
 
@@ -34,10 +34,12 @@ def handle(
 
 
 def _alterations(request: AlterUserScramCredentialsRequest) -> list[CredentialAlteration]:
-    deletions = [CredentialDeletion(asked.name, asked.mechanism) for asked in request.deletions]
+    deletions = [CredentialDeletion(requested.name, requested.mechanism) for requested in request.deletions]
     upsertions = [
-        CredentialUpsertion(asked.name, asked.mechanism, asked.iterations, asked.salt, asked.salted_password)
-        for asked in request.upsertions
+        CredentialUpsertion(
+            requested.name, requested.mechanism, requested.iterations, requested.salt, requested.salted_password
+        )
+        for requested in request.upsertions
     ]
     return [*deletions, *upsertions]
 

@@ -1,7 +1,7 @@
-"""ApiVersions: what this broker serves, from the router's table, and which features are switched on.
+"""ApiVersions: the supported APIs, from the router's table, and the enabled features.
 
-A version that is not served is answered in the layout of version 0 (the session sees to that), with the one row that
-lets a client try again (KIP-511). Features steer clients: only those are named whose protocols work here.
+For an unsupported version the session responds in version 0, with the range that the client can retry with (KIP-511).
+Clients choose protocols by feature, so only implemented features are advertised.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from ottla.protocol.messages.api_versions import (
 SOFTWARE_FROM_VERSION: Final = 3
 CLUSTER_FROM_VERSION: Final = 5
 ZERO_LEVELS_FROM_VERSION: Final = 4
-"""Older clients take a supported level of 0 for an error and are not told of such features."""
+"""Older clients reject a minimum level of 0, so such features are omitted for them."""
 
 ANNOUNCED_FEATURES: Final = frozenset(
     {"metadata.version", "kraft.version", "eligible.leader.replicas.version", "group.version"}
 )
-"""Features that are served, and those without a protocol of their own that a client could miss here."""
+"""Features that are implemented, or that need no protocol of their own."""
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 
 
 def handler_for(served: Sequence[ApiVersion]) -> Handler:
-    """Return the handler that answers with these rows."""
+    """Return a handler that advertises these version ranges."""
 
     def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsResponse:
         version = context.api_version
@@ -54,7 +54,7 @@ def handler_for(served: Sequence[ApiVersion]) -> Handler:
 
 
 def unsupported_version() -> ApiVersionsResponse:
-    """The answer to a version that is not served: the range of this API and no other."""
+    """Return the response to an unsupported version, which lists only the range of ApiVersions."""
     api = API[ApiKey.API_VERSIONS]
     row = ApiVersion(api_key=api.key, min_version=api.min_version, max_version=api.max_version)
     return ApiVersionsResponse(error_code=UnsupportedVersion.code, api_keys=[row])
@@ -67,7 +67,7 @@ def _names_its_software(request: ApiVersionsRequest) -> bool:
 
 
 def _check_address(request: ApiVersionsRequest, context: RequestContext) -> int:
-    """The error of a client that meant another cluster or node, 0 when it meant this one."""
+    """Return an error code if the client meant to reach another cluster or node, else 0."""
     broker = context.broker
     if request.cluster_id is None:
         return InvalidRequest.code if request.node_id != -1 else 0

@@ -1,6 +1,6 @@
-"""ConsumerGroupDescribe v0 and v1: epochs, members and assignments of groups of the new protocol (KIP-848).
+"""ConsumerGroupDescribe v0 and v1: epochs, members and assignments of consumer-protocol groups (KIP-848).
 
-From v1 on it tells which members speak the classic protocol.
+Version 1 also reports which members use the classic protocol.
 """
 
 from __future__ import annotations

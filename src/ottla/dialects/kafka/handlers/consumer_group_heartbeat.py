@@ -1,6 +1,6 @@
-"""ConsumerGroupHeartbeat v0 and v1: a member of the new protocol joins, goes on, changes or leaves (KIP-848).
+"""ConsumerGroupHeartbeat v0 and v1: join, stay in or leave a consumer-protocol group (KIP-848).
 
-From v1 on members make their own ids, and may subscribe by a pattern.
+From v1, members generate their own ids and may subscribe by regular expression.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ UNCHANGED: Final = -1
 
 
 def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> DeferredResponse:
-    later = DeferredResponse()
-    later.hurry = lambda: later.complete(_response(NotCoordinator()))
+    deferred = DeferredResponse()
+    deferred.hurry = lambda: deferred.complete(_response(NotCoordinator()))
     context.broker.groups.consumer_heartbeat(
-        _heartbeat(request, context), lambda outcome: complete_once(later, _response(outcome))
+        _heartbeat(request, context), lambda outcome: complete_once(deferred, _response(outcome))
     )
-    return later
+    return deferred
 
 
 def _heartbeat(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> Heartbeat:

@@ -1,4 +1,4 @@
-"""CreatePartitions v0 to v3: give topics more partitions. The answer leaves when they are durable."""
+"""CreatePartitions v0 to v3: add partitions to topics. The response waits until the change is durable."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ottla.protocol.messages.create_partitions import (
 
 def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse | DeferredResponse:
     names = Counter(topic.name for topic in request.topics)
-    if request.timeout_ms <= 0 and 1 in names.values():  # Kafka looks at it only where something is left to be done
+    if request.timeout_ms <= 0 and 1 in names.values():  # Kafka ignores the timeout if all are duplicates
         return _response(dict.fromkeys(names, RequestTimedOut()))
     try:
         committed = context.broker.metadata.create_partitions(
@@ -44,6 +44,6 @@ def _response(outcomes: Mapping[str, KafkaError | None]) -> CreatePartitionsResp
         row = CreatePartitionsTopicResult(name=name)
         if error is not None:
             row.error_code = error.code
-            row.error_message = error.message  # an unknown topic gets none, as in Kafka
+            row.error_message = error.message  # null for an unknown topic, as in Kafka
         response.results.append(row)
     return response

@@ -1,7 +1,7 @@
-"""CreateTopics v2 to v7: create topics, or with validate_only say what would become of them.
+"""CreateTopics v2 to v7: create topics, or only validate the request.
 
-The answer leaves when the new topics are durable; very many are made by several batches of records. A timeout that is
-over before we begin creates nothing; as in Kafka it is not looked at where nothing is left to be created.
+The response waits until the topics are durable; a very large request is written in several batches. A timeout of 0 or
+less creates nothing. As in Kafka, it is ignored if no topic is left to create.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from ottla.protocol.messages.create_topics import (
 )
 
 CONFIGS_FROM_VERSION: Final = 5
-"""From it on the answer has the settings of each new topic (KIP-525)."""
+"""From this version the response includes each new topic's settings (KIP-525)."""
 
 
 def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settled]:
-    if request.timeout_ms <= 0 and _asks_for_any(request):
+    if request.timeout_ms <= 0 and _has_creatable_topic(request):
         return _refusal(request, RequestTimedOut())
     metadata = context.broker.metadata
     try:
@@ -44,7 +44,7 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
     return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
 
 
-def _asks_for_any(request: CreateTopicsRequest) -> bool:
+def _has_creatable_topic(request: CreateTopicsRequest) -> bool:
     counts = Counter(topic.name for topic in request.topics)
     return any(count == 1 and name != METADATA_TOPIC for name, count in counts.items())
 
@@ -76,8 +76,8 @@ def _created(topic: CreatedTopic, context: RequestContext) -> CreatableTopicResu
 
 
 def _configs(overrides: Mapping[str, str], broker: Broker) -> list[CreatableTopicConfigs]:
-    """Every setting of the new topic; its own are shown as they were written."""
-    from ottla.config.describe import ConfigSource  # with much else, for which a start has no time
+    """Return all settings of the new topic, with its overrides exactly as requested."""
+    from ottla.config.describe import ConfigSource  # too slow to import at startup
 
     return [
         CreatableTopicConfigs(

@@ -1,4 +1,4 @@
-"""DeleteGroups v0 to v3: remove groups that nobody is in, with their offsets; answered when that is durable."""
+"""DeleteGroups v0 to v3: delete empty groups and their offsets. The response waits until that is durable."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGr
 
 
 def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settled]:
-    later = DeferredResponse()
+    deferred = DeferredResponse()
     waiting = dict.fromkeys(request.groups_names)
     results: list[DeletableGroupResult] = []
 
     def take(group_id: str, error: KafkaError | None) -> None:
         results.append(_result(group_id, error))
         if len(results) == len(waiting):
-            later.complete(DeleteGroupsResponse(results=results))
+            deferred.complete(DeleteGroupsResponse(results=results))
 
     if not waiting:
-        later.complete(DeleteGroupsResponse())
+        deferred.complete(DeleteGroupsResponse())
     for number, group_id in enumerate(waiting, 1):
         context.broker.groups.delete_group(group_id, partial(take, group_id))
         if number % ITEMS_PER_STEP == 0:
             yield
-    return later
+    return deferred
 
 
 def _result(group_id: str, error: KafkaError | None) -> DeletableGroupResult:

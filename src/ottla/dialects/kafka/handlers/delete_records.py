@@ -1,7 +1,7 @@
-"""DeleteRecords v0 to v2: let the records below an offset go, for each partition asked about.
+"""DeleteRecords v0 to v2: delete the records below an offset.
 
-A partition that stands twice gets one row, by what was asked last; the timeout does not matter, since nobody but this
-broker has the records.
+A partition that is listed twice gets one result, for its last offset. The timeout is ignored because there are no
+followers to wait for.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from ottla.protocol.messages.delete_records import (
 
 
 def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[DeleteRecordsResponse]:
-    asked: dict[str, dict[int, DeleteRecordsPartition]] = {}
+    requested: dict[str, dict[int, DeleteRecordsPartition]] = {}
     for topic in request.topics:
         for partition in topic.partitions:
-            asked.setdefault(topic.name, {})[partition.partition_index] = partition
+            requested.setdefault(topic.name, {})[partition.partition_index] = partition
     topics = []
-    for name, partitions in asked.items():
+    for name, partitions in requested.items():
         rows = yield from map_in_steps(partitions.values(), partial(_row, context, name))
         topics.append(DeleteRecordsTopicResult(name=name, partitions=rows))
         if len(topics) % ITEMS_PER_STEP == 0:
@@ -36,10 +36,10 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
     return DeleteRecordsResponse(topics=topics)
 
 
-def _row(context: RequestContext, topic: str, asked: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
-    row = DeleteRecordsPartitionResult(partition_index=asked.partition_index, low_watermark=NO_OFFSET)
+def _row(context: RequestContext, topic: str, requested: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
+    row = DeleteRecordsPartitionResult(partition_index=requested.partition_index, low_watermark=NO_OFFSET)
     try:
-        row.low_watermark = context.broker.delete_records(topic, asked.partition_index, asked.offset)
+        row.low_watermark = context.broker.delete_records(topic, requested.partition_index, requested.offset)
     except KafkaError as error:
         row.error_code = error_code(error)
     return row

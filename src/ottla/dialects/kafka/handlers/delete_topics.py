@@ -1,4 +1,4 @@
-"""DeleteTopics v1 to v6: by name, from v6 on also by id. The answer leaves when the deletion is durable."""
+"""DeleteTopics v1 to v6: by name, and from v6 by id. The response waits until the deletion is durable."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ottla.protocol.messages.delete_topics import DeletableTopicResult, DeleteTo
 
 TOPIC_IDS_FROM_VERSION: Final = 6
 DELETION_DISABLED_FROM_VERSION: Final = 3
-"""Older clients do not know TOPIC_DELETION_DISABLED and are told INVALID_REQUEST."""
+"""Older clients do not know TOPIC_DELETION_DISABLED and get INVALID_REQUEST."""
 
 
 def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settled]:
@@ -40,7 +40,7 @@ def _references(request: DeleteTopicsRequest, context: RequestContext) -> Steps[
 def _refusal(
     request: DeleteTopicsRequest, references: list[TopicReference], context: RequestContext
 ) -> KafkaError | None:
-    """Why nothing is deleted at all. Kafka looks at the timeout only where something is left to be deleted."""
+    """Return the error that fails the whole request. Kafka ignores the timeout if nothing is left to delete."""
     if not context.broker.config.delete_topic_enable:
         if context.api_version < DELETION_DISABLED_FROM_VERSION:
             return InvalidRequest("Topics cannot be deleted here (delete.topic.enable is false).")
@@ -48,8 +48,8 @@ def _refusal(
     if request.timeout_ms > 0:
         return None
     times = Counter(references)
-    asks_for_any = any(times[one] == 1 and reference_error(one) is None for one in references)
-    return RequestTimedOut() if asks_for_any else None
+    has_deletable_topic = any(times[one] == 1 and reference_error(one) is None for one in references)
+    return RequestTimedOut() if has_deletable_topic else None
 
 
 def _refused(references: list[TopicReference], error: KafkaError) -> DeleteTopicsResponse:

@@ -1,4 +1,4 @@
-"""DescribeClientQuotas v0 and v1: the limits of those users, client ids and addresses that match (KIP-546)."""
+"""DescribeClientQuotas v0 and v1: the quotas of matching users, client ids and IP addresses (KIP-546)."""
 
 from __future__ import annotations
 

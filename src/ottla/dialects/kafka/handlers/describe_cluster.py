@@ -1,6 +1,6 @@
-"""DescribeCluster v0 to v2: the brokers of the cluster, and which of them acts as its controller.
+"""DescribeCluster v0 to v2: the cluster's brokers and its controller.
 
-On a client's listener only brokers are told of; whoever asks for controllers here is sent away (KIP-919).
+A broker listener rejects requests for controller endpoints (KIP-919).
 """
 
 from __future__ import annotations
@@ -42,5 +42,5 @@ def _check_endpoint_type(endpoint_type: int) -> KafkaError | None:
     if endpoint_type == BROKERS:
         return None
     if endpoint_type == CONTROLLERS:
-        return MismatchedEndpointType("This listener is for brokers; it does not tell of controllers.")
-    return UnsupportedEndpointType(f"There is no endpoint type {endpoint_type}.")
+        return MismatchedEndpointType("Controller endpoints were requested from a broker listener.")
+    return UnsupportedEndpointType(f"Unsupported endpoint type {endpoint_type} (expected 1 or 2).")

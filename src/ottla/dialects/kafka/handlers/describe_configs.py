@@ -1,7 +1,7 @@
-"""DescribeConfigs v1 to v4: the settings of topics, brokers, groups and client metrics, and where they come from.
+"""DescribeConfigs v1 to v4: the settings of topics, brokers, groups and client metrics, with their sources.
 
-What stands in a description is decided by `ottla.config.describe`; here is which resource is meant and whether it is
-there. Groups and client metrics need not exist to have settings. A type that does not exist refuses the whole request.
+This module resolves the resource; `ottla.config.describe` builds the entries. Groups and client metrics need not exist
+to have settings. An unknown resource type fails the whole request.
 """
 
 from __future__ import annotations
@@ -45,10 +45,12 @@ SCOPES: Final[Mapping[ResourceType, Scope]] = {
 
 
 def handle(request: DescribeConfigsRequest, context: RequestContext) -> Steps[DescribeConfigsResponse]:
-    unknown = next((asked.resource_type for asked in request.resources if asked.resource_type not in _TYPES), None)
+    unknown = next(
+        (requested.resource_type for requested in request.resources if requested.resource_type not in _TYPES), None
+    )
     if unknown is not None:
         error = InvalidRequest(f"Resources of type {unknown} have no settings.")
-        return DescribeConfigsResponse(results=[_refused(asked, error) for asked in request.resources])
+        return DescribeConfigsResponse(results=[_refused(requested, error) for requested in request.resources])
     results = yield from map_in_steps(request.resources, lambda resource: _result(resource, request, context.broker))
     return DescribeConfigsResponse(results=results)
 
@@ -130,7 +132,7 @@ def _named_overrides(
     resource_type: ResourceType, resource: DescribeConfigsResource, broker: Broker
 ) -> Mapping[str, str]:
     if not resource.resource_name:
-        raise InvalidRequest("The resource has no name.")
+        raise InvalidRequest("The resource name must not be empty.")
     return broker.image.configs(resource_type, resource.resource_name)
 
 

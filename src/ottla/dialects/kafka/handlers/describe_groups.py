@@ -1,6 +1,6 @@
 """DescribeGroups v0 to v6: state, protocol and members of classic groups.
 
-A group that is not there, or of another kind, is "Dead" and no error up to v5; v6 says GROUP_ID_NOT_FOUND (KIP-1043).
+A missing or non-classic group is "Dead" without an error up to v5, and GROUP_ID_NOT_FOUND in v6 (KIP-1043).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def _described(group: ClassicGroup) -> DescribedGroup:
                 client_id=member.client_id,
                 client_host=member.client_host,
                 member_metadata=member.metadata(group.protocol_name) if is_stable else b"",
-                member_assignment=member.assignment,  # during a rebalance that of the generation before
+                member_assignment=member.assignment,  # the previous generation's during a rebalance
             )
             for member in group.members.values()
         ],

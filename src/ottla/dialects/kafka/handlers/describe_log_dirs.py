@@ -1,7 +1,7 @@
-"""DescribeLogDirs v1 to v5: log directories, their volumes, and how large each partition's log is (KIP-113, KIP-827).
+"""DescribeLogDirs v1 to v5: log directories, their volumes and partition sizes (KIP-113, KIP-827).
 
-Partitions that are not here are left out. One that moves to another directory is there too, as a future replica, with
-what it lacks. From v5 on a directory tells whether it takes new partitions (KIP-1066).
+Unknown partitions are omitted. A partition that is being moved also appears in its target directory, as a future
+replica with its lag. Version 5 reports whether a directory is cordoned (KIP-1066).
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ def handle(request: DescribeLogDirsRequest, context: RequestContext) -> Describe
     administration = context.broker.administration
     wanted: set[TopicPartition] | None = None
     if request.topics is not None:
-        wanted = {TopicPartition(asked.topic, number) for asked in request.topics for number in asked.partitions}
+        wanted = {
+            TopicPartition(requested.topic, number) for requested in request.topics for number in requested.partitions
+        }
     return DescribeLogDirsResponse(
         results=[_result(directory, wanted, administration) for directory in administration.log_directories()]
     )

@@ -1,4 +1,4 @@
-"""DescribeProducers v0: the idempotent and transactional producers that a partition's log remembers (KIP-664)."""
+"""DescribeProducers v0: the active idempotent and transactional producers of partitions (KIP-664)."""
 
 from __future__ import annotations
 
@@ -22,26 +22,26 @@ from ottla.protocol.messages.describe_producers import (
 
 def handle(request: DescribeProducersRequest, context: RequestContext) -> Steps[DescribeProducersResponse]:
     topics = []
-    for asked in request.topics:
-        topics.append((yield from _topic(asked, context)))
+    for requested in request.topics:
+        topics.append((yield from _topic(requested, context)))
         if len(topics) % ITEMS_PER_STEP == 0:
             yield
     return DescribeProducersResponse(topics=topics)
 
 
-def _topic(asked: TopicRequest, context: RequestContext) -> Steps[TopicResponse]:
-    """A topic that is not there has a message, a partition that is not there has none."""
+def _topic(requested: TopicRequest, context: RequestContext) -> Steps[TopicResponse]:
+    """As in Kafka, an unknown topic has an error message and an unknown partition has none."""
     broker = context.broker
     try:
-        check_topic_name(asked.name)
-        if broker.find_topic(asked.name) is None:
-            raise UnknownTopicOrPartition(f"There is no topic '{asked.name}'.")
+        check_topic_name(requested.name)
+        if broker.find_topic(requested.name) is None:
+            raise UnknownTopicOrPartition(f"There is no topic '{requested.name}'.")
     except KafkaError as error:
         row = partial(_refused, error)
     else:
-        row = partial(_partition, asked.name, context)
-    rows = yield from map_in_steps(asked.partition_indexes, row)
-    return TopicResponse(name=asked.name, partitions=rows)
+        row = partial(_partition, requested.name, context)
+    rows = yield from map_in_steps(requested.partition_indexes, row)
+    return TopicResponse(name=requested.name, partitions=rows)
 
 
 def _refused(error: KafkaError, number: int) -> PartitionResponse:

@@ -1,6 +1,6 @@
-"""DescribeQuorum v0 to v2: who votes on the metadata and how far each voter is (KIP-595, KIP-836, KIP-853).
+"""DescribeQuorum v0 to v2: the metadata quorum's voters and their offsets (KIP-595, KIP-836, KIP-853).
 
-There is one partition to ask about. A request for anything else, or for more, gets the same error for all it names.
+A request must name exactly the metadata partition; otherwise all its partitions get the same error.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ NODES_FROM_VERSION: Final = 2
 
 
 def handle(request: DescribeQuorumRequest, context: RequestContext) -> DescribeQuorumResponse:
-    asked = [(topic.topic_name, [one.partition_index for one in topic.partitions]) for topic in request.topics]
-    if asked != [(METADATA_TOPIC, [0])]:
+    requested = [(topic.topic_name, [one.partition_index for one in topic.partitions]) for topic in request.topics]
+    if requested != [(METADATA_TOPIC, [0])]:
         return _refusal(request)
     quorum = context.broker.administration.quorum
     partition = _partition(quorum, context.broker.clock.wall_ms())
@@ -60,7 +60,7 @@ def _node(quorum: QuorumImage) -> Node:
 
 
 def _refusal(request: DescribeQuorumRequest) -> DescribeQuorumResponse:
-    error = UnknownTopicOrPartition("Only the partition of the metadata has a quorum.")
+    error = UnknownTopicOrPartition("Only __cluster_metadata-0 has a quorum.")
     return DescribeQuorumResponse(
         error_message="",
         topics=[

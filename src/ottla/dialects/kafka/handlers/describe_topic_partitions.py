@@ -1,7 +1,7 @@
-"""DescribeTopicPartitions v0: topics and their partitions in order, page by page (KIP-966).
+"""DescribeTopicPartitions v0: topics and their partitions, sorted and paginated (KIP-966).
 
-A page ends when it has as many partitions as the client wants at most, and then its cursor says where the next begins.
-An empty list of topics means all of them. What the client may do is told unasked.
+A page ends at the partition limit, with a cursor to the next. An empty topic list means all topics. Authorized
+operations are always included.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""DescribeUserScramCredentials v0: which users can prove a password and how, never with what (KIP-554)."""
+"""DescribeUserScramCredentials v0: users' SCRAM mechanisms and iteration counts, never their secrets (KIP-554)."""
 
 from __future__ import annotations
 

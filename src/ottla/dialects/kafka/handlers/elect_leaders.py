@@ -1,7 +1,7 @@
-"""ElectLeaders v0 to v2: have partitions led by their first replica, or by any (KIP-183, KIP-460).
+"""ElectLeaders v0 to v2: preferred and unclean leader election (KIP-183, KIP-460).
 
-One broker leads all it has, so rows say why nothing changed. Asked about all partitions, only those are told of whose
-leader should change.
+A single broker leads all its partitions, so each result explains why nothing changed. A request for all partitions
+reports only those that need an election.
 """
 
 from __future__ import annotations
@@ -35,20 +35,21 @@ def handle(request: ElectLeadersRequest, context: RequestContext) -> ElectLeader
     if request.topic_partitions is None:
         rows = [_topic(name, outcomes) for name, outcomes in elections_needed(image, election)]
     else:
-        rows = [_asked_topic(image, election, asked) for asked in request.topic_partitions]
+        rows = [_requested_topic(image, election, requested) for requested in request.topic_partitions]
     return ElectLeadersResponse(replica_election_results=rows)
 
 
-def _asked_topic(image: MetadataView, election: ElectionType, asked: TopicPartitions) -> ReplicaElectionResult:
+def _requested_topic(image: MetadataView, election: ElectionType, requested: TopicPartitions) -> ReplicaElectionResult:
     return _topic(
-        asked.topic, [(number, decide_election(image, election, asked.topic, number)) for number in asked.partitions]
+        requested.topic,
+        [(number, decide_election(image, election, requested.topic, number)) for number in requested.partitions],
     )
 
 
 def _refusal(request: ElectLeadersRequest, error: KafkaError) -> ElectLeadersResponse:
     rows = [
-        _topic(asked.topic, [(number, error) for number in asked.partitions])
-        for asked in request.topic_partitions or ()
+        _topic(requested.topic, [(number, error) for number in requested.partitions])
+        for requested in request.topic_partitions or ()
     ]
     return ElectLeadersResponse(error_code=error.code, replica_election_results=rows)
 

@@ -1,4 +1,4 @@
-"""GetTelemetrySubscriptions v0: which metrics a client shall push: none (KIP-714). Served, and not announced."""
+"""GetTelemetrySubscriptions v0: always an empty subscription (KIP-714). Handled but not advertised."""
 
 from __future__ import annotations
 

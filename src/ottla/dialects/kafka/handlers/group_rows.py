@@ -1,4 +1,4 @@
-"""What the handlers of groups share: waiting answers that end when the server stops."""
+"""Helpers shared by the group handlers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def code_of(error: KafkaError | None) -> int:
     return 0 if error is None else error.code
 
 
-def complete_once(later: DeferredResponse, response: Message) -> None:
-    """Answer unless that was done: a server that stops answers before the group does."""
-    if not later.is_complete:
-        later.complete(response)
+def complete_once(deferred: DeferredResponse, response: Message) -> None:
+    """Complete a response unless shutdown has completed it already."""
+    if not deferred.is_complete:
+        deferred.complete(response)

@@ -1,4 +1,4 @@
-"""Heartbeat v0 to v4: a classic member is still there, and hears whether it must rejoin."""
+"""Heartbeat v0 to v4: keeps a classic group member alive and tells it when to rejoin."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""JoinGroup v0 to v9: be in the next generation of a classic group. The answer comes when that begins."""
+"""JoinGroup v0 to v9: join a classic group. The response is sent when the next generation begins."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ SKIP_ASSIGNMENT_FROM_VERSION: Final = 9
 
 def handle(request: JoinGroupRequest, context: RequestContext) -> DeferredResponse:
     version = context.api_version
-    later = DeferredResponse()
-    later.hurry = lambda: later.complete(
+    deferred = DeferredResponse()
+    deferred.hurry = lambda: deferred.complete(
         _response(JoinOutcome(member_id=request.member_id, error=NotCoordinator()), version)
     )
     context.broker.groups.join(
@@ -40,9 +40,9 @@ def handle(request: JoinGroupRequest, context: RequestContext) -> DeferredRespon
             must_know_member_id=version >= MEMBER_ID_FIRST_FROM_VERSION,
             can_skip_assignment=version >= SKIP_ASSIGNMENT_FROM_VERSION,
         ),
-        lambda outcome: complete_once(later, _response(outcome, version)),
+        lambda outcome: complete_once(deferred, _response(outcome, version)),
     )
-    return later
+    return deferred
 
 
 def _response(outcome: JoinOutcome, version: int) -> JoinGroupResponse:

@@ -1,4 +1,4 @@
-"""LeaveGroup v0 to v5: members go, or an administrator makes them. Up to v2 it is one, whose error stands on top."""
+"""LeaveGroup v0 to v5: remove members from a group. Up to v2 there is one member, with a top-level error."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def handle(request: LeaveGroupRequest, context: RequestContext) -> DeferredRespo
     leaving = [LeavingMember(member.member_id, member.group_instance_id) for member in request.members]
     if is_one:
         leaving = [LeavingMember(request.member_id, None)]
-    later = DeferredResponse()
+    deferred = DeferredResponse()
     try:
         context.broker.groups.leave(
-            request.group_id, leaving, lambda outcomes: later.complete(_response(outcomes, is_one=is_one))
+            request.group_id, leaving, lambda outcomes: deferred.complete(_response(outcomes, is_one=is_one))
         )
     except KafkaError as error:
         return LeaveGroupResponse(error_code=error.code)
-    return later
+    return deferred
 
 
 def _response(outcomes: list[LeaveOutcome], *, is_one: bool) -> LeaveGroupResponse:

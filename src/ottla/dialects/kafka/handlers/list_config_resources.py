@@ -1,7 +1,6 @@
-"""ListConfigResources v0 and v1: which resources have, or can have, settings (KIP-1142).
+"""ListConfigResources v0 and v1: list configurable resources (KIP-1142).
 
-Version 0 knows client metrics only. Topics and brokers are listed because they are there, the others because something
-is set for them.
+Version 0 lists only client metrics. All topics and brokers are listed; other resources only if they have settings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""ListGroups v0 to v5: all groups, or those in some states (v4) and of some types (v5)."""
+"""ListGroups v0 to v5: list groups, optionally filtered by state (v4) and type (v5)."""
 
 from __future__ import annotations
 

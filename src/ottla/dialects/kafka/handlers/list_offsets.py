@@ -1,7 +1,7 @@
-"""ListOffsets v1 to v11: the offset of a time, of the start or of the end, for each partition asked about.
+"""ListOffsets v1 to v11: look up the offset for a timestamp, or the start or end offset.
 
-Which special timestamps exist depends on the version; one that it does not know is UNSUPPORTED_VERSION, also where no
-version knows it. A partition that is asked for twice is refused, once. A topic without partitions is not answered.
+A special timestamp that the request's version does not define is UNSUPPORTED_VERSION. A partition that is listed twice
+gets one error. A topic without partitions is omitted.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
     count = 0
     for topic in request.topics:
         rows = topics.setdefault(topic.name, {})
-        for asked in topic.partitions:
-            if asked.partition_index in rows:
-                rows[asked.partition_index] = _refused(asked, InvalidRequest.code)
+        for requested in topic.partitions:
+            if requested.partition_index in rows:
+                rows[requested.partition_index] = _refused(requested, InvalidRequest.code)
             else:
-                rows[asked.partition_index] = _row(context, topic.name, asked, isolation)
+                rows[requested.partition_index] = _row(context, topic.name, requested, isolation)
             count += 1
             if count % ITEMS_PER_STEP == 0:
                 yield
@@ -69,24 +69,28 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
 
 
 def _row(
-    context: RequestContext, topic: str, asked: ListOffsetsPartition, isolation: IsolationLevel | None
+    context: RequestContext, topic: str, requested: ListOffsetsPartition, isolation: IsolationLevel | None
 ) -> ListOffsetsPartitionResponse:
-    if asked.timestamp < 0 and context.api_version < SPECIAL_FROM_VERSION.get(asked.timestamp, NEVER):
-        return _refused(asked, UnsupportedVersion.code)
+    if requested.timestamp < 0 and context.api_version < SPECIAL_FROM_VERSION.get(requested.timestamp, NEVER):
+        return _refused(requested, UnsupportedVersion.code)
     broker: Broker = context.broker
     try:
         found = broker.offset_for_timestamp(
-            topic, asked.partition_index, asked.timestamp, isolation, current_leader_epoch=asked.current_leader_epoch
+            topic,
+            requested.partition_index,
+            requested.timestamp,
+            isolation,
+            current_leader_epoch=requested.current_leader_epoch,
         )
     except KafkaError as error:
-        return _refused(asked, error_code(error))
+        return _refused(requested, error_code(error))
     row = ListOffsetsPartitionResponse(
-        partition_index=asked.partition_index, timestamp=found.timestamp_ms, offset=found.offset
+        partition_index=requested.partition_index, timestamp=found.timestamp_ms, offset=found.offset
     )
     if context.api_version >= LEADER_EPOCH_FROM_VERSION:
         row.leader_epoch = found.leader_epoch
     return row
 
 
-def _refused(asked: ListOffsetsPartition, code: int) -> ListOffsetsPartitionResponse:
-    return ListOffsetsPartitionResponse(partition_index=asked.partition_index, error_code=code)
+def _refused(requested: ListOffsetsPartition, code: int) -> ListOffsetsPartitionResponse:
+    return ListOffsetsPartitionResponse(partition_index=requested.partition_index, error_code=code)

@@ -1,8 +1,7 @@
-"""OffsetCommit v2 to v10: keep how far a group has read; the answer leaves when that is durable.
+"""OffsetCommit v2 to v10: commit a group's offsets. The response waits until they are durable.
 
-Topics are named by id from v10 on. What is wrong with a partition or with its topic is said of it alone; what is wrong
-with the group or the member stands at every partition that could have been committed. More than any group has of
-partitions are committed by several batches, each in a turn of its own.
+From v10 topics are identified by id. A group or member error is reported for every otherwise valid partition. A very
+large request is committed in several batches, one per step.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ MEMBER_EPOCHS_FROM_VERSION: Final = 9
 TOPIC_IDS_FROM_VERSION: Final = 10
 NO_RETENTION: Final = -1
 OFFSETS_AT_ONCE: Final = 2000
-"""Offsets that are committed by one batch of records, at most. The outcome is each one's own in any case."""
+"""The most offsets in one record batch. Each offset has its own result in any case."""
 
 
 def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Settled]:
@@ -66,68 +65,68 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Settl
             reply([error] * len(commit.offsets[start:end]))
         if end < len(commit.offsets):
             yield
-    return commit.answer(response)
+    return commit.result(response)
 
 
 class _Commit:
-    """One request on its way: the offsets to commit, the row of each, and how many have no outcome yet."""
+    """A request in progress: its offsets, their partition responses and the number still pending."""
 
-    __slots__ = ("_context", "_later", "_left", "_response", "_rows", "offsets")
+    __slots__ = ("_context", "_deferred", "_left", "_response", "_rows", "offsets")
 
     def __init__(self, context: RequestContext) -> None:
         self._context = context
-        self._rows: list[OffsetCommitResponsePartition] = []  # those of `offsets`
+        self._rows: list[OffsetCommitResponsePartition] = []  # parallel to `offsets`
         self._left = 0
-        self._later: DeferredResponse | None = None
+        self._deferred: DeferredResponse | None = None
         self._response: OffsetCommitResponse | None = None
         self.offsets: list[OffsetToCommit] = []
 
-    def add(self, asked: OffsetCommitRequestTopic) -> Steps[OffsetCommitResponseTopic]:
-        """Take the offsets of a topic; returns its rows, in which what is wrong with them stands already."""
+    def add(self, requested: OffsetCommitRequestTopic) -> Steps[OffsetCommitResponseTopic]:
+        """Collect a topic's offsets and return its response, with validation errors filled in."""
         broker = self._context.broker
         if self._context.api_version >= TOPIC_IDS_FROM_VERSION:
-            topic, unknown = broker.find_topic_by_id(asked.topic_id), UnknownTopicId.code
+            topic, unknown = broker.find_topic_by_id(requested.topic_id), UnknownTopicId.code
         else:
-            topic, unknown = broker.find_topic(asked.name), UnknownTopicOrPartition.code
-        rows = yield from map_in_steps(asked.partitions, partial(self._add, topic, unknown))
-        return OffsetCommitResponseTopic(name=asked.name, topic_id=asked.topic_id, partitions=rows)
+            topic, unknown = broker.find_topic(requested.name), UnknownTopicOrPartition.code
+        rows = yield from map_in_steps(requested.partitions, partial(self._add, topic, unknown))
+        return OffsetCommitResponseTopic(name=requested.name, topic_id=requested.topic_id, partitions=rows)
 
     def _add(
-        self, topic: Topic | None, unknown: int, asked: OffsetCommitRequestPartition
+        self, topic: Topic | None, unknown: int, requested: OffsetCommitRequestPartition
     ) -> OffsetCommitResponsePartition:
-        row = OffsetCommitResponsePartition(partition_index=asked.partition_index)
+        row = OffsetCommitResponsePartition(partition_index=requested.partition_index)
         if topic is None:
             row.error_code = unknown
-        elif not 0 <= asked.partition_index < len(topic.partitions):
+        elif not 0 <= requested.partition_index < len(topic.partitions):
             row.error_code = UnknownTopicOrPartition.code
         else:
-            self.offsets.append(_offset(topic.name, topic.topic_id, asked))
+            self.offsets.append(_offset(topic.name, topic.topic_id, requested))
             self._rows.append(row)
             self._left += 1
         return row
 
     def fill(self, start: int, outcomes: Sequence[KafkaError | None]) -> None:
-        """Take over what became of some of the offsets, those from `start` on."""
+        """Record the results of the offsets from index `start`."""
         for row, outcome in zip(self._rows[start : start + len(outcomes)], outcomes, strict=True):
             row.error_code = code_of(outcome)
         self._left -= len(outcomes)
-        if self._later is not None and not self._left:
-            self._later.complete(self._response)
+        if self._deferred is not None and not self._left:
+            self._deferred.complete(self._response)
 
-    def answer(self, response: OffsetCommitResponse) -> Settled:
-        """The response, once all have an outcome."""
+    def result(self, response: OffsetCommitResponse) -> Settled:
+        """Return the response, deferred while any offset is pending."""
         if not self._left:
             return response
         self._response = response
-        self._later = DeferredResponse()
-        return self._later
+        self._deferred = DeferredResponse()
+        return self._deferred
 
 
-def _offset(topic: str, topic_id: bytes, asked: OffsetCommitRequestPartition) -> OffsetToCommit:
+def _offset(topic: str, topic_id: bytes, requested: OffsetCommitRequestPartition) -> OffsetToCommit:
     return OffsetToCommit(
-        TopicPartition(topic, asked.partition_index),
-        asked.committed_offset,
-        asked.committed_leader_epoch,
-        asked.committed_metadata or "",
+        TopicPartition(topic, requested.partition_index),
+        requested.committed_offset,
+        requested.committed_leader_epoch,
+        requested.committed_metadata or "",
         topic_id,
     )

@@ -1,4 +1,4 @@
-"""OffsetDelete v0: forget committed offsets, but for topics that a live group is subscribed to (KIP-496)."""
+"""OffsetDelete v0: delete committed offsets, except for topics that the group is subscribed to (KIP-496)."""
 
 from __future__ import annotations
 
@@ -27,24 +27,25 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
             else:
                 known.append(TopicPartition(topic.name, row.partition_index))
                 rows.append(row)
-    later = DeferredResponse()
+    deferred = DeferredResponse()
 
     def reply(outcomes: list[KafkaError | None]) -> None:
         for row, outcome in zip(rows, outcomes, strict=True):
             row.error_code = code_of(outcome)
-        later.complete(response)
+        deferred.complete(response)
 
     try:
         context.broker.groups.delete_offsets(request.group_id, known, reply)
     except KafkaError as error:
         return OffsetDeleteResponse(error_code=error.code)
-    return later
+    return deferred
 
 
-def _topic(asked: OffsetDeleteRequestTopic) -> OffsetDeleteResponseTopic:
+def _topic(requested: OffsetDeleteRequestTopic) -> OffsetDeleteResponseTopic:
     return OffsetDeleteResponseTopic(
-        name=asked.name,
+        name=requested.name,
         partitions=[
-            OffsetDeleteResponsePartition(partition_index=partition.partition_index) for partition in asked.partitions
+            OffsetDeleteResponsePartition(partition_index=partition.partition_index)
+            for partition in requested.partitions
         ],
     )

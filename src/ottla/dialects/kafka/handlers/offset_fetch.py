@@ -1,8 +1,8 @@
-"""OffsetFetch v1 to v10: how far groups have read. Several groups from v8 on, topics by id from v10 on.
+"""OffsetFetch v1 to v10: read committed offsets. From v8 for several groups, from v10 by topic id.
 
-An offset that is not there is -1, without an error, as is everything of a group that is not there. What is wrong with
-a group as a whole stands on top of its answer; in v1, which has no place for it, at every partition (KAFKA-19246).
-Nothing is told that a power cut could take back: the answer waits until what was committed before is durable.
+A missing offset or group yields -1 without an error. Version 1 has no group-level error field, so it reports such
+errors on every partition (KAFKA-19246). The response waits until earlier commits are durable, so it never shows an
+offset that a power loss could undo.
 """
 
 from __future__ import annotations
@@ -38,83 +38,85 @@ TOPIC_IDS_FROM_VERSION: Final = 10
 def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[Settled]:
     fetch = _Fetch(request, context)
     yield from fetch.find()
-    return fetch.later
+    return fetch.deferred
 
 
 class _Fetch:
-    """One request on its way: an answer for each group, which leave together once all of them are durable."""
+    """A request in progress. Its response is sent once the offsets of all its groups are durable."""
 
-    __slots__ = ("_answers", "_asked", "_broker", "_require_stable", "_version", "_waits_for", "later")
+    __slots__ = ("_broker", "_requested", "_require_stable", "_results", "_version", "_waits_for", "deferred")
 
     def __init__(self, request: OffsetFetchRequest, context: RequestContext) -> None:
         self._broker: Broker = context.broker
         self._version = context.api_version
         self._require_stable = request.require_stable
-        self.later = DeferredResponse()
+        self.deferred = DeferredResponse()
         groups = request.groups if self._version >= SEVERAL_GROUPS_FROM_VERSION else [_only_group(request)]
-        self._asked = groups
-        self._answers = [OffsetFetchResponseGroup(group_id=group.group_id) for group in groups]
+        self._requested = groups
+        self._results = [OffsetFetchResponseGroup(group_id=group.group_id) for group in groups]
         self._waits_for = len(groups) + 1
 
     def find(self) -> Steps[None]:
         """Find all offsets."""
-        for number, (asked, answer) in enumerate(zip(self._asked, self._answers, strict=True), 1):
-            yield from self._answer(asked, answer)
+        for number, (requested, result) in enumerate(zip(self._requested, self._results, strict=True), 1):
+            yield from self._fetch_group(requested, result)
             if number % ITEMS_PER_STEP == 0:
                 yield
         self._settle(None, None)
 
-    def _answer(self, asked: OffsetFetchRequestGroup, answer: OffsetFetchResponseGroup) -> Steps[None]:
-        claim = MemberClaim(asked.member_id or "", asked.member_epoch)
+    def _fetch_group(self, requested: OffsetFetchRequestGroup, result: OffsetFetchResponseGroup) -> Steps[None]:
+        claim = MemberClaim(requested.member_id or "", requested.member_epoch)
         try:
-            self._broker.groups.check_offset_fetch(asked.group_id, claim)
-            topics = self._all_topics(asked) if asked.topics is None else self._topics(asked, asked.topics)
-            answer.topics = yield from topics
-            self._broker.groups.when_durable(asked.group_id, lambda error: self._settle(answer, error))
+            self._broker.groups.check_offset_fetch(requested.group_id, claim)
+            topics = (
+                self._all_topics(requested) if requested.topics is None else self._topics(requested, requested.topics)
+            )
+            result.topics = yield from topics
+            self._broker.groups.when_durable(requested.group_id, lambda error: self._settle(result, error))
         except KafkaError as error:
-            self._settle(answer, error)
+            self._settle(result, error)
 
-    def _settle(self, answer: OffsetFetchResponseGroup | None, error: KafkaError | None) -> None:
-        if answer is not None and error is not None:
-            answer.topics = []
-            answer.error_code = error.code
+    def _settle(self, result: OffsetFetchResponseGroup | None, error: KafkaError | None) -> None:
+        if result is not None and error is not None:
+            result.topics = []
+            result.error_code = error.code
         self._waits_for -= 1
         if not self._waits_for:
-            self.later.go_on(self._response())
+            self.deferred.go_on(self._response())
 
     def _response(self) -> Steps[OffsetFetchResponse]:
         if self._version >= SEVERAL_GROUPS_FROM_VERSION:
-            return OffsetFetchResponse(groups=self._answers)
-        answer = self._answers[0]
-        if answer.error_code and self._version < GROUP_ERROR_FROM_VERSION:
-            answer.topics = yield from _refused_topics(self._asked[0].topics or (), answer.error_code)
-        return (yield from _old_response(answer))
+            return OffsetFetchResponse(groups=self._results)
+        result = self._results[0]
+        if result.error_code and self._version < GROUP_ERROR_FROM_VERSION:
+            result.topics = yield from _refused_topics(self._requested[0].topics or (), result.error_code)
+        return (yield from _old_response(result))
 
     # -- rows -----------------------------------------------------------------------------------------------------
 
     def _topics(
-        self, asked: OffsetFetchRequestGroup, topics: Sequence[OffsetFetchRequestTopics]
+        self, requested: OffsetFetchRequestGroup, topics: Sequence[OffsetFetchRequestTopics]
     ) -> Steps[list[OffsetFetchResponseTopics]]:
         rows = []
         for topic in topics:
-            rows.append((yield from self._topic(asked.group_id, topic)))
+            rows.append((yield from self._topic(requested.group_id, topic)))
             if len(rows) % ITEMS_PER_STEP == 0:
                 yield
         return rows
 
-    def _topic(self, group_id: str, asked: OffsetFetchRequestTopics) -> Steps[OffsetFetchResponseTopics]:
-        name: str | None = asked.name
+    def _topic(self, group_id: str, requested: OffsetFetchRequestTopics) -> Steps[OffsetFetchResponseTopics]:
+        name: str | None = requested.name
         if self._version >= TOPIC_IDS_FROM_VERSION:
-            name = self._broker.topic_name(asked.topic_id)
+            name = self._broker.topic_name(requested.topic_id)
         rows = yield from map_in_steps(
-            asked.partition_indexes,
+            requested.partition_indexes,
             partial(_unknown_row, UnknownTopicId.code) if name is None else partial(self._partition, group_id, name),
         )
-        return OffsetFetchResponseTopics(name=asked.name, topic_id=asked.topic_id, partitions=rows)
+        return OffsetFetchResponseTopics(name=requested.name, topic_id=requested.topic_id, partitions=rows)
 
-    def _all_topics(self, asked: OffsetFetchRequestGroup) -> Steps[list[OffsetFetchResponseTopics]]:
+    def _all_topics(self, requested: OffsetFetchRequestGroup) -> Steps[list[OffsetFetchResponseTopics]]:
         rows = []
-        for name, partitions in list(self._broker.groups.committed_offsets(asked.group_id).items()):
+        for name, partitions in list(self._broker.groups.committed_offsets(requested.group_id).items()):
             topic = self._broker.find_topic(name)
             if topic is None and self._version >= TOPIC_IDS_FROM_VERSION:
                 continue
@@ -123,7 +125,7 @@ class _Fetch:
                     name=name,
                     topic_id=bytes(16) if topic is None else topic.topic_id,
                     partitions=(
-                        yield from map_in_steps(list(partitions), partial(self._partition, asked.group_id, name))
+                        yield from map_in_steps(list(partitions), partial(self._partition, requested.group_id, name))
                     ),
                 )
             )
@@ -152,7 +154,7 @@ def _unknown_row(error_code: int, partition: int) -> OffsetFetchResponsePartitio
 
 
 def _only_group(request: OffsetFetchRequest) -> OffsetFetchRequestGroup:
-    """What a request from before several groups asks."""
+    """Convert a request below v8 to the multi-group form."""
     topics = None
     if request.topics is not None:
         topics = [
@@ -163,21 +165,21 @@ def _only_group(request: OffsetFetchRequest) -> OffsetFetchRequestGroup:
 
 
 def _refused_topics(
-    asked: Sequence[OffsetFetchRequestTopics], error_code: int
+    requested: Sequence[OffsetFetchRequestTopics], error_code: int
 ) -> Steps[list[OffsetFetchResponseTopics]]:
     topics = []
-    for topic in asked:
+    for topic in requested:
         rows = yield from map_in_steps(topic.partition_indexes, partial(_unknown_row, error_code))
         topics.append(OffsetFetchResponseTopics(name=topic.name, partitions=rows))
     return topics
 
 
-def _old_response(answer: OffsetFetchResponseGroup) -> Steps[OffsetFetchResponse]:
+def _old_response(result: OffsetFetchResponseGroup) -> Steps[OffsetFetchResponse]:
     topics = []
-    for topic in answer.topics:
+    for topic in result.topics:
         rows = yield from map_in_steps(topic.partitions, _old_row)
         topics.append(OffsetFetchResponseTopic(name=topic.name, partitions=rows))
-    return OffsetFetchResponse(error_code=answer.error_code, topics=topics)
+    return OffsetFetchResponse(error_code=result.error_code, topics=topics)
 
 
 def _old_row(row: OffsetFetchResponsePartitions) -> OffsetFetchResponsePartition:

@@ -1,4 +1,4 @@
-"""OffsetForLeaderEpoch v2 to v4: where an epoch ends, so that a client sees whether its log and ours parted."""
+"""OffsetForLeaderEpoch v2 to v4: the end offset of a leader epoch, which clients use to detect log truncation."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ def handle(request: OffsetForLeaderEpochRequest, context: RequestContext) -> Ste
     return OffsetForLeaderEpochResponse(topics=topics)
 
 
-def _row(context: RequestContext, topic: str, asked: OffsetForLeaderPartition) -> EpochEndOffset:
+def _row(context: RequestContext, topic: str, requested: OffsetForLeaderPartition) -> EpochEndOffset:
     try:
         epoch, end_offset = context.broker.end_offset_for_epoch(
-            topic, asked.partition, asked.leader_epoch, current_leader_epoch=asked.current_leader_epoch
+            topic, requested.partition, requested.leader_epoch, current_leader_epoch=requested.current_leader_epoch
         )
     except KafkaError as error:
-        return EpochEndOffset(partition=asked.partition, error_code=error_code(error))
-    return EpochEndOffset(partition=asked.partition, leader_epoch=epoch, end_offset=end_offset)
+        return EpochEndOffset(partition=requested.partition, error_code=error_code(error))
+    return EpochEndOffset(partition=requested.partition, leader_epoch=epoch, end_offset=end_offset)

@@ -1,4 +1,4 @@
-"""PushTelemetry v0: metrics that a client pushes, to be checked and dropped (KIP-714). Served, and not announced."""
+"""PushTelemetry v0: client metrics are validated and discarded (KIP-714). Handled but not advertised."""
 
 from __future__ import annotations
 

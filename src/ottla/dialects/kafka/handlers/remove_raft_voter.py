@@ -1,4 +1,4 @@
-"""RemoveRaftVoter v0: have a node vote on the metadata no more (KIP-853). The only voter stays."""
+"""RemoveRaftVoter v0 (KIP-853). Always fails: the only voter cannot be removed."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""SyncGroup v0 to v5: hand out and receive a generation's assignment. Followers wait for the leader.
+"""SyncGroup v0 to v5: distribute a generation's assignment. Followers wait for the leader's request.
 
-From v5 on a member must say which protocol it believes the group to use (KIP-559).
+From v5 a member must state the group's protocol type and name (KIP-559).
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ PROTOCOL_NEEDED_FROM_VERSION: Final = 5
 
 
 def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupResponse | DeferredResponse:
-    is_protocol_told = request.protocol_type is not None and request.protocol_name is not None
-    if context.api_version >= PROTOCOL_NEEDED_FROM_VERSION and not is_protocol_told:
+    has_protocol = request.protocol_type is not None and request.protocol_name is not None
+    if context.api_version >= PROTOCOL_NEEDED_FROM_VERSION and not has_protocol:
         return _response(SyncOutcome(error=InconsistentGroupProtocol()))
-    later = DeferredResponse()
-    later.hurry = lambda: later.complete(_response(SyncOutcome(error=NotCoordinator())))
+    deferred = DeferredResponse()
+    deferred.hurry = lambda: deferred.complete(_response(SyncOutcome(error=NotCoordinator())))
     context.broker.groups.sync(
         SyncRequest(
             group_id=request.group_id,
@@ -32,9 +32,9 @@ def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupRespo
             protocol_name=request.protocol_name,
             assignments={assigned.member_id: assigned.assignment for assigned in request.assignments},
         ),
-        lambda outcome: complete_once(later, _response(outcome)),
+        lambda outcome: complete_once(deferred, _response(outcome)),
     )
-    return later
+    return deferred
 
 
 def _response(outcome: SyncOutcome) -> SyncGroupResponse:

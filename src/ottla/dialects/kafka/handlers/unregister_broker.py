@@ -1,4 +1,4 @@
-"""UnregisterBroker v0: forget a broker that is gone for good (KIP-500)."""
+"""UnregisterBroker v0: remove the registration of a decommissioned broker (KIP-500)."""
 
 from __future__ import annotations
 

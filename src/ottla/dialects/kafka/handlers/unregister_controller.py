@@ -1,4 +1,4 @@
-"""UnregisterController v0: forget a controller that is gone for good."""
+"""UnregisterController v0: remove the registration of a decommissioned controller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""UpdateFeatures v0 to v2: raise or lower feature levels, all that are named or none (KIP-584, KIP-778)."""
+"""UpdateFeatures v0 to v2: upgrade or downgrade feature levels atomically (KIP-584, KIP-778)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ UPGRADE_TYPES_FROM_VERSION = 1
 
 
 def handle(request: UpdateFeaturesRequest, context: RequestContext) -> UpdateFeaturesResponse | DeferredResponse:
-    updates = [_update(asked, context.api_version) for asked in request.feature_updates]
+    updates = [_update(requested, context.api_version) for requested in request.feature_updates]
     try:
         committed = context.broker.administration.update_features(updates, validate_only=request.validate_only)
     except KafkaError as error:
@@ -31,11 +31,11 @@ def handle(request: UpdateFeaturesRequest, context: RequestContext) -> UpdateFea
     return when_durable(committed.ticket, UpdateFeaturesResponse(error_message=None, results=results), _refusal)
 
 
-def _update(asked: FeatureUpdateKey, version: int) -> FeatureUpdate:
-    upgrade_type = asked.upgrade_type
+def _update(requested: FeatureUpdateKey, version: int) -> FeatureUpdate:
+    upgrade_type = requested.upgrade_type
     if version < UPGRADE_TYPES_FROM_VERSION:
-        upgrade_type = UpgradeType.SAFE_DOWNGRADE if asked.allow_downgrade else UpgradeType.UPGRADE
-    return FeatureUpdate(asked.feature, asked.max_version_level, upgrade_type)
+        upgrade_type = UpgradeType.SAFE_DOWNGRADE if requested.allow_downgrade else UpgradeType.UPGRADE
+    return FeatureUpdate(requested.feature, requested.max_version_level, upgrade_type)
 
 
 def _refusal(error: KafkaError) -> UpdateFeaturesResponse:
