@@ -54,4 +54,4 @@ def test_traceback_comes_after_the_fields() -> None:
     except ValueError:
         lines = line_of("a fault", peer="::1", is_fault=True).splitlines()
     assert lines[0].endswith(": a fault peer=::1")
-    assert lines[-1] == "ValueError: broken"
+    assert lines[-1] == "  ValueError: broken"

@@ -11,14 +11,14 @@ import sys
 from collections.abc import Sequence
 from io import TextIOWrapper
 
-from ottla.cli.common.process import drop_output, hold_off, open_missing, take_again
+from ottla.cli.common.process import drop_output, exit_on_interrupt, open_missing_streams, raise_on_interrupt
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run one command and exit: 0 done, 1 the answer is no, 2 wrong use, 3 the cluster cannot be reached."""
     words = list(sys.argv[1:] if arguments is None else arguments)
-    hold_off()
-    open_missing()
+    exit_on_interrupt()
+    open_missing_streams()
     out = sys.stdout
     if isinstance(out, TextIOWrapper):
         out.reconfigure(errors="backslashreplace")  # a terminal that cannot show a name is no reason to fail
@@ -29,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         drop_output(out)
         code = 0
     finally:
-        take_again()
+        raise_on_interrupt()
     sys.exit(code)
 
 

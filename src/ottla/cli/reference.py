@@ -14,6 +14,7 @@ from typing import Final
 
 import click
 
+from ottla.cli.common.options import ClientOption
 from ottla.cli.json_shapes import LINES, SHAPES, written
 from ottla.cli.registry import COMMANDS, cli
 from ottla.cli.serve import serve_parser
@@ -50,9 +51,6 @@ asked for or there is one.
 
 LINE_CHARACTERS: Final = 116
 
-HIDDEN: Final = ("help", "bootstrap")
-"""Options that every command has."""
-
 
 def cli_page() -> str:
     """Return `cli.md`."""
@@ -88,7 +86,7 @@ def _sections() -> Iterator[str]:
         records = [
             record
             for parameter in context.command.params
-            if isinstance(parameter, click.Option) and parameter.name not in HIDDEN
+            if isinstance(parameter, click.Option) and not isinstance(parameter, ClientOption)
             for record in [parameter.get_help_record(context)]
             if record is not None
         ]
@@ -102,7 +100,7 @@ def _serve_section() -> str:
     records = [
         (", ".join(action.option_strings) + (f" {action.metavar}" if action.metavar else ""), action.help or "")
         for action in parser._actions
-        if action.option_strings and action.dest not in HIDDEN
+        if action.option_strings and action.dest != "help"
     ]
     usage = " ".join(parser.format_usage().removeprefix("usage: ").split())
     lines = [line.strip() for line in (parser.epilog or "").splitlines() if line.startswith("  ")]

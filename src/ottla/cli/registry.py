@@ -10,14 +10,12 @@ from typing import Final, NamedTuple
 
 import click
 
-from ottla.cli.common.process import take_again
+from ottla.cli.common.process import raise_on_interrupt
+from ottla.cli.common.signals import INTERRUPTED
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"
 """Where a shell says that it wants to know what could come next."""
-
-INTERRUPTED: Final = 130
-"""What shells give to a program that Ctrl-C ended."""
 
 
 class Entry(NamedTuple):
@@ -62,7 +60,7 @@ class Commands(click.Group):
         if entry is None:
             return None
         command: click.Command = getattr(import_module(entry.module), entry.attribute)
-        take_again()
+        raise_on_interrupt()
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -119,13 +117,14 @@ def run_command(words: Sequence[str]) -> int:
 
 
 def _complain(error: click.ClickException | OSError) -> int:
-    from ottla.cli.common.output import ANSWER_IS_NO, describe_os_error, say, say_error
+    from ottla.cli.common.output import FAILED, describe_os_error, say, say_error
 
     if isinstance(error, OSError):
         say_error(describe_os_error(error))
-        return ANSWER_IS_NO
+        return FAILED
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        say(error.format_message())
+        for line in error.format_message().splitlines():
+            say(line)
     else:
         say_error(_one_line(error))
     return error.exit_code

@@ -18,6 +18,7 @@ from typing import Final, TypeVar, cast
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
+from ottla.client.trace import trace_request
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
@@ -111,7 +112,8 @@ class Connection(asyncio.BufferedProtocol):
             return answer
         assert self._transport is not None
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
-        _, buffers = self._machine.send(api_key, api_version, request)
+        correlation_id, buffers = self._machine.send(api_key, api_version, request)
+        trace_request(self.address, api_key, api_version, correlation_id, buffers, answer)
         wait = 0.0 if self._held is None else max(0.0, self._muted_until - self._loop.time())
         timer = self._loop.call_later(seconds + wait, self._timed_out, API[api_key].name, seconds)
         self._waiting.append((answer, timer))
@@ -126,7 +128,8 @@ class Connection(asyncio.BufferedProtocol):
         if not self.is_open:
             raise self._lost_because()
         assert self._transport is not None
-        _, buffers = self._machine.send(api_key, api_version, request, has_answer=False)
+        correlation_id, buffers = self._machine.send(api_key, api_version, request, has_answer=False)
+        trace_request(self.address, api_key, api_version, correlation_id, buffers)
         self._write(buffers)
         if not self._draining:
             self._loop.call_soon(self._poll_drain)

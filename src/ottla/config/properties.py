@@ -8,7 +8,9 @@ mean is left to `broker_config`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import codecs
+import os
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from ottla.config.values import ConfigError
@@ -16,14 +18,54 @@ from ottla.config.values import ConfigError
 BLANKS: Final = " \t\f"
 ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 UNICODE_DIGITS: Final = 4
+MAX_FILE_BYTES: Final = 1024 * 1024
+
+_NOT_IN_KEYS: Final = "\"'{\u201c\u201d\uff1a\uff1d"
+"""Signs of another format (JSON, RTF) or of a word processor: quotes, a brace and full-width separators."""
+
+
+def read_properties(path: str | os.PathLike[str]) -> dict[str, str]:
+    """Read a properties file of at most 1 MiB. Raises `OSError`, or `ConfigError` naming the file."""
+    with open(path, "rb") as file:
+        data = file.read(MAX_FILE_BYTES + 1)
+    if len(data) > MAX_FILE_BYTES:
+        raise ConfigError(f"{path}: a properties file is limited to {MAX_FILE_BYTES:,} bytes")
+    try:
+        return decode_properties(data)
+    except ConfigError as error:
+        raise ConfigError(f"{path}: {error}") from None
 
 
 def decode_properties(data: bytes) -> dict[str, str]:
-    """Parse a file's bytes: UTF-8 where they are valid UTF-8, else Latin-1, which is what Java takes a file for."""
+    """Parse a file's bytes as UTF-8 or, failing that, as Latin-1 like Java.
+
+    Raises:
+        ConfigError: The file is UTF-16, UTF-32 or binary, or a key is garbled. Java reads such keys as unknown ones,
+            which silently drops the settings, security settings included.
+    """
+    if b"\0" in data:
+        raise ConfigError("the file contains NUL bytes, so it is UTF-16, UTF-32 or binary; save it as UTF-8")
+    # Concatenated files have a byte order mark at the start of each part.
+    data = data.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
     try:
-        return parse_properties(data.decode("utf-8-sig"))
+        text = data.decode()
     except UnicodeDecodeError:
-        return parse_properties(data.decode("latin-1"))
+        text = data.decode("latin-1")
+    for number, line in _logical_lines(text):
+        for character in line[: _split(line)[0]] if line.strip() else "":
+            if not character.isprintable() or character in _NOT_IN_KEYS:
+                raise ConfigError(f"line {number}: unexpected character {character!a} in a key; expected key=value")
+    return parse_properties(text)
+
+
+def format_properties(properties: Mapping[str, str]) -> str:
+    """Return text that `parse_properties` reads back as `properties`."""
+    in_values = {ord("\\"): "\\\\", 0: "\\u0000"} | {ord(raw): "\\" + letter for letter, raw in ESCAPES.items()}
+    in_keys = in_values | {ord(character): "\\" + character for character in " =:#!"}
+    return "".join(
+        key.translate(in_keys) + ("=\\" if value.startswith(" ") else "=") + value.translate(in_values) + "\n"
+        for key, value in properties.items()
+    )
 
 
 def parse_properties(text: str) -> dict[str, str]:

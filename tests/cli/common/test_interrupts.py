@@ -49,9 +49,9 @@ main.main(["topics", "list"])
 def test_a_command_that_is_there_gets_its_interrupts() -> None:
     code = """
 import signal
-from ottla.cli.common.process import hold_off
+from ottla.cli.common.process import exit_on_interrupt
 from ottla.cli.registry import COMMANDS, Commands
-hold_off()
+exit_on_interrupt()
 assert signal.getsignal(signal.SIGINT) is signal.SIG_DFL
 Commands().get_command(None, "cluster")
 assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
@@ -86,4 +86,4 @@ def test_a_measurement_says_how_far_it_was(address: str) -> None:
         process.send_signal(signal.SIGINT)
         _, err = process.communicate(timeout=10)
         assert process.returncode == 130
-        assert err.startswith(b"\nstopped after ")
+        assert err.startswith(b"stopped after ")

@@ -27,7 +27,7 @@ def test_times(text: str, expected_ms: int) -> None:
 
 
 def test_what_is_no_time_is_refused() -> None:
-    with pytest.raises(click.BadParameter, match="is no time"):
+    with pytest.raises(click.BadParameter, match="is not a time"):
         parse_time("yesterday", NOW_MS)
 
 

@@ -15,8 +15,8 @@ import click
 from ottla.cli.common.input_lines import read_lines
 from ottla.cli.common.options import acks_option, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
-    ANSWER_IS_NO,
     DONE,
+    FAILED,
     Refused,
     count_text,
     describe_error,
@@ -105,7 +105,7 @@ def read(file: str, start_offset: int, with_offsets: bool, as_json: bool) -> Non
         except TornTail as torn:
             out.flush()
             say_error(f"{file}: {torn}")
-            return ANSWER_IS_NO
+            return FAILED
         out.flush()
         return DONE
 
@@ -142,7 +142,7 @@ def verify(file: str, as_json: bool) -> None:
         if problem is None:
             return DONE
         say_error(f"{file}: {problem}")
-        return ANSWER_IS_NO
+        return FAILED
 
     run(work())
 
@@ -179,7 +179,7 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
         if torn is None:
             return DONE
         say_error(f"{file}: {describe_error(torn)}")
-        return ANSWER_IS_NO
+        return FAILED
 
     run(work())
 

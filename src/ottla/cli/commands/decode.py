@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from ottla.cli.common.options import examples, format_time, json_option
-from ottla.cli.common.output import ANSWER_IS_NO, DONE, Refused, print_json, print_line, print_table, run, say_error
+from ottla.cli.common.output import DONE, FAILED, Refused, print_json, print_line, print_table, run, say_error
 from ottla.model import IsolationLevel
 from ottla.records.reading import NO_LIMIT, Decoded
 from ottla.records.reading import decode as decode_log
@@ -85,7 +85,7 @@ def decode(
         if found.problem is None:
             return DONE
         say_error(f"{found.problem.error} [{found.problem.name}]")
-        return ANSWER_IS_NO
+        return FAILED
 
     run(work())
 

@@ -10,11 +10,19 @@ import asyncio
 import statistics
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 import click
 
-from ottla.cli.common.options import CLIENT_ID, MOST_SECONDS, Amount, bootstrap_option, examples, json_option
-from ottla.cli.common.output import ANSWER_IS_NO, DONE, UNREACHABLE, count_text, print_json, print_line, run, say_error
+from ottla.cli.common.options import (
+    MAX_SECONDS,
+    Amount,
+    bootstrap_option,
+    cluster_settings,
+    examples,
+    json_option,
+)
+from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print_json, print_line, run, say_error
 from ottla.client.connection import ConnectionSettings, format_address, open_connection
 from ottla.client.errors import ConnectionLost
 from ottla.client.metadata import parse_bootstrap
@@ -29,7 +37,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, 
 @click.option(
     "--timeout",
     "timeout_seconds",
-    type=Amount(MOST_SECONDS),
+    type=Amount(MAX_SECONDS),
     metavar="SECONDS",
     default=5.0,
     show_default=True,
@@ -42,11 +50,8 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
 
     Exits 1 when only some of the addresses answer, or a broker advertises one that cannot be reached from here.
     """
-    settings = ConnectionSettings(
-        client_id=CLIENT_ID,
-        connect_timeout_ms=int(timeout_seconds * 1000),
-        request_timeout_ms=int(timeout_seconds * 1000),
-    )
+    timeout_ms = int(timeout_seconds * 1000)
+    settings = replace(cluster_settings().connection, connect_timeout_ms=timeout_ms, request_timeout_ms=timeout_ms)
 
     async def work() -> int:
         code = DONE
@@ -56,7 +61,7 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
                 row, advertised = await _ping(host, port, settings, count)
             except ConnectionLost as error:
                 say_error(f"no answer from {error.address}: {error.reason}")
-                code = ANSWER_IS_NO
+                code = FAILED
             else:
                 rows.append(row)
                 if not as_json:
@@ -67,7 +72,7 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
                         f"a broker there advertises {address}, which cannot be reached from here ({reason}): "
                         "clients will fail; see advertised.listeners"
                     )
-                    code = ANSWER_IS_NO
+                    code = FAILED
         if as_json and rows:
             print_json(rows)
         return code if rows else UNREACHABLE

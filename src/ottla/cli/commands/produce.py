@@ -17,7 +17,7 @@ import click
 from ottla.cli.common.formats import bytes_from_json
 from ottla.cli.common.input_lines import read_chunks, read_lines
 from ottla.cli.common.options import (
-    LAST_MS,
+    MAX_TIMESTAMP_MS,
     bootstrap_option,
     cluster_settings,
     examples,
@@ -26,8 +26,8 @@ from ottla.cli.common.options import (
     producer_options,
 )
 from ottla.cli.common.output import (
-    ANSWER_IS_NO,
     DONE,
+    FAILED,
     Refused,
     code_of,
     count_text,
@@ -217,7 +217,7 @@ async def _produce(
         report.tell(problem)
         if problem is None:
             return DONE
-        return code_of(problem) if isinstance(problem, KafkaError) else ANSWER_IS_NO
+        return code_of(problem) if isinstance(problem, KafkaError) else FAILED
     except asyncio.CancelledError:
         report.tell(is_cut_short=True)
         raise
@@ -319,6 +319,6 @@ def _timestamp_ms(fields: dict[str, object]) -> int | None:
     timestamp_ms = fields.get("timestamp_ms")
     if timestamp_ms in (None, NO_TIMESTAMP_MS):
         return None
-    if type(timestamp_ms) is not int or not 0 <= timestamp_ms <= LAST_MS:
-        raise ValueError(f"timestamp_ms is no whole number from 0 to {LAST_MS}")
+    if type(timestamp_ms) is not int or not 0 <= timestamp_ms <= MAX_TIMESTAMP_MS:
+        raise ValueError(f"timestamp_ms is no whole number from 0 to {MAX_TIMESTAMP_MS}")
     return timestamp_ms

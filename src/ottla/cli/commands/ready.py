@@ -13,7 +13,7 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.options import MOST_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
+from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, code_of, describe_error, print_json, run, say, say_error
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.errors import ClusterUnreachable
@@ -29,7 +29,7 @@ NO_GROUPS_STATE: Final = "Dead"
 @click.option(
     "--timeout",
     "timeout_seconds",
-    type=Amount(MOST_SECONDS),
+    type=Amount(MAX_SECONDS),
     metavar="SECONDS",
     default=10.0,
     show_default=True,

@@ -8,8 +8,8 @@ import click
 
 from ottla.cli.commands.configs import check_are_set
 from ottla.cli.common.options import (
-    MOST_PARTITIONS,
-    MOST_REPLICAS,
+    MAX_PARTITIONS,
+    MAX_REPLICAS,
     bootstrap_option,
     cluster_settings,
     examples,
@@ -17,6 +17,7 @@ from ottla.cli.common.options import (
     json_option,
     parse_settings,
     parse_time,
+    topic_config_options,
 )
 from ottla.cli.common.output import (
     DONE,
@@ -60,22 +61,21 @@ def _admin(bootstrap: str) -> Admin:
 @click.option(
     "-p",
     "--partitions",
-    type=click.IntRange(1, MOST_PARTITIONS),
+    type=click.IntRange(1, MAX_PARTITIONS),
     metavar="N",
     help="Partitions; else the cluster's default.",
 )
 @click.option(
     "-r",
     "--replication-factor",
-    type=click.IntRange(1, MOST_REPLICAS),
+    type=click.IntRange(1, MAX_REPLICAS),
     metavar="N",
     help="Copies; else the cluster's default.",
 )
-@click.option("-c", "--config", "configs", multiple=True, metavar="KEY=VALUE", help="A setting of the topic.")
 @click.option("--if-not-exists", is_flag=True, help="A topic that is there already is fine.")
 @click.option("--validate-only", is_flag=True, help="Only say whether it would work.")
 @json_option
-@bootstrap_option
+@topic_config_options
 def create(
     names: tuple[str, ...],
     partitions: int | None,
@@ -270,10 +270,9 @@ def _replication(topic: TopicInfo) -> int:
     )
 )
 @click.argument("name")
-@click.option("-c", "--config", "configs", multiple=True, metavar="KEY=VALUE", help="Set a setting.")
 @click.option("-u", "--unset", multiple=True, metavar="KEY", help="Go back to the default.")
 @json_option
-@bootstrap_option
+@topic_config_options
 def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
     """Change settings of a topic."""
     changes: dict[str, str | None] = {**parse_settings(configs), **dict.fromkeys(unset)}
@@ -292,7 +291,7 @@ def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: 
 
 @topics.command(epilog=examples("ottla topics grow orders 6"))
 @click.argument("name")
-@click.argument("partitions", type=click.IntRange(1, MOST_PARTITIONS))
+@click.argument("partitions", type=click.IntRange(1, MAX_PARTITIONS))
 @json_option
 @bootstrap_option
 def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:

@@ -1,28 +1,34 @@
-"""Options that several commands share, and the little languages in which people give settings, headers and times."""
+"""Options shared by commands, and parsers for settings, headers and times."""
 
 from __future__ import annotations
 
 import math
+import os
 import re
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
+    from ottla.client.producer.producer import ProducerSettings
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 CLIENT_ID: Final = "ottla-cli"
-MOST_PARTITIONS: Final = 2**31 - 1
-MOST_REPLICAS: Final = 2**15 - 1
-LAST_MS: Final = 2**63 - 1
-"""What the protocol has room for."""
+MAX_PARTITIONS: Final = 2**31 - 1
+MAX_REPLICAS: Final = 2**15 - 1
+MAX_TIMESTAMP_MS: Final = 2**63 - 1
+"""Limits of the protocol's integer fields."""
 
-MOST_SECONDS: Final = 10_000_000
-MOST_MS: Final = MOST_SECONDS * 1000
-MOST_PER_SECOND: Final = 1_000_000_000
+MAX_SECONDS: Final = 10_000_000
+MAX_MS: Final = MAX_SECONDS * 1000
+MAX_PER_SECOND: Final = 1_000_000_000
+
+MAX_REQUEST_BYTES: Final = 100_000_000
+"""The commands' default `max.request.size`: just below a broker's default `socket.request.max.bytes`."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -31,55 +37,135 @@ _AGO: Final = re.compile(r"-(\d+)(ms|s|m|h|d|w)")
 
 
 class Amount(click.FloatRange):
-    """A number from 0 up, or from above 0; what Python calls a number and is none (`nan`) is refused."""
+    """A bounded, non-negative number. Unlike `FloatRange`, it rejects `nan`."""
 
     name = "number"
 
-    def __init__(self, most: float, *, above_zero: bool = False) -> None:
-        super().__init__(min=0, max=most, min_open=above_zero)
+    def __init__(self, maximum: float, *, above_zero: bool = False) -> None:
+        super().__init__(min=0, max=maximum, min_open=above_zero)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Raises `click.BadParameter`."""
         number = float(super().convert(value, param, ctx))
         if math.isnan(number):
-            self.fail(f"{value!r} is no number", param, ctx)
+            self.fail(f"{value!r} is not a number", param, ctx)
         return number
 
 
+class ClientOption(click.Option):
+    """An option of every command that connects to a cluster. The reference page lists these once."""
+
+
 def bootstrap_option(command: F) -> F:
-    """-b/--bootstrap, checked for its form."""
-    return click.option(
-        "-b",
-        "--bootstrap",
-        envvar="OTTLA_BOOTSTRAP",
-        default=DEFAULT_BOOTSTRAP,
-        show_default=True,
-        show_envvar=True,
-        metavar="HOST:PORT[,...]",
-        callback=_check_bootstrap,
-        help="Where the cluster is.",
-    )(command)
+    """Add the client options: -b, -X, --config, --profile and -v.
+
+    The command receives only `bootstrap`; the others take effect through `cluster_settings`.
+    """
+    return _with_client_options(command, "-F", "--config", "--command-config")
+
+
+def topic_config_options(command: F) -> F:
+    """Like `bootstrap_option`, for a command where --config also takes topic settings, passed as `configs`."""
+    with_client = _with_client_options(command, "-F", "--command-config")
+
+    @wraps(with_client)
+    def invoke(*, configs: tuple[str, ...], client_files: tuple[str, ...], **arguments: Any) -> Any:
+        files = tuple(value for value in configs if "=" not in value and os.path.exists(value))
+        settings = tuple(value for value in configs if value not in files)
+        return with_client(configs=settings, client_files=client_files + files, **arguments)
+
+    text = "Set a topic setting. A file name instead of KEY=VALUE is read as client properties, like -F."
+    return click.option("-c", "--config", "configs", multiple=True, metavar="KEY=VALUE", help=text)(cast(F, invoke))
+
+
+def _with_client_options(command: F, *file_flags: str) -> F:
+    @wraps(command)
+    def invoke(
+        *,
+        profile: str | None,
+        client_files: tuple[str, ...],
+        client_overrides: tuple[str, ...],
+        verbose: bool,
+        **arguments: Any,
+    ) -> Any:
+        from ottla.cli.common.client_config import client_logging, load_properties
+        from ottla.config.values import ConfigError
+
+        try:
+            arguments["bootstrap"] = load_properties(profile, client_files, parse_settings(client_overrides)).bootstrap
+            with client_logging(is_verbose=verbose):
+                return command(**arguments)
+        except ConfigError as error:
+            raise click.UsageError(str(error)) from None
+
+    options = (
+        click.option(
+            "-b",
+            "--bootstrap",
+            cls=ClientOption,
+            envvar="OTTLA_BOOTSTRAP",
+            default=DEFAULT_BOOTSTRAP,
+            show_default=True,
+            show_envvar=True,
+            metavar="HOST:PORT[,...]",
+            callback=_check_bootstrap,
+            help="Bootstrap servers.",
+        ),
+        click.option(
+            "-X",
+            "client_overrides",
+            cls=ClientOption,
+            multiple=True,
+            metavar="KEY=VALUE",
+            help="Set a client property, by its Java or librdkafka name.",
+        ),
+        click.option(
+            *file_flags,
+            "client_files",
+            cls=ClientOption,
+            multiple=True,
+            type=click.Path(dir_okay=False),
+            help="Read client properties from a file.",
+        ),
+        click.option(
+            "--profile",
+            cls=ClientOption,
+            envvar="OTTLA_PROFILE",
+            show_envvar=True,
+            metavar="NAME",
+            help="Read client properties from a named profile.",
+        ),
+        click.option("-v", "--verbose", cls=ClientOption, is_flag=True, help="Trace requests on standard error."),
+    )
+    decorated = cast(F, invoke)
+    for option in reversed(options):
+        decorated = option(decorated)
+    return decorated
 
 
 def examples(*lines: str) -> str:
-    """Return the end of a command's help: command lines that work as they stand (the tests run them)."""
+    """Return a help epilog with example command lines. The tests run them."""
     return "\b\nExamples:\n" + "".join(f"  {line}\n" for line in lines)
 
 
 def json_option(command: F) -> F:
-    """--json."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON in place of text.")(command)
+    """Add --json."""
+    return click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")(command)
 
 
 def acks_option(command: F) -> F:
-    """--acks."""
+    """Add --acks."""
     return click.option(
-        "--acks", type=click.Choice(["0", "1", "all"]), default="all", show_default=True, help="What is awaited."
+        "--acks",
+        type=click.Choice(["0", "1", "all"]),
+        default="all",
+        show_default=True,
+        help="Acknowledgements to wait for.",
     )(command)
 
 
 def producer_options(command: F) -> F:
-    """How batches are made and what is awaited: --compression, --acks, --linger-ms, --batch-size."""
+    """Add --compression, --acks, --linger-ms and --batch-size. Read them with `producer_settings`."""
     for option in reversed(_PRODUCER_OPTIONS):
         command = option(command)
     return command
@@ -92,16 +178,16 @@ _PRODUCER_OPTIONS: Final = (
         type=click.Choice(["none", "gzip", "snappy", "lz4", "zstd"]),
         default="none",
         show_default=True,
-        help="How batches are compressed.",
+        help="Compression codec.",
     ),
     acks_option,
     click.option(
         "--linger-ms",
-        type=Amount(MOST_MS),
+        type=Amount(MAX_MS),
         metavar="MS",
         default=5.0,
         show_default=True,
-        help="Wait for more records.",
+        help="Time to wait for a batch to fill.",
     ),
     click.option(
         "--batch-size",
@@ -109,7 +195,7 @@ _PRODUCER_OPTIONS: Final = (
         default=65_536,
         show_default=True,
         metavar="BYTES",
-        help="Size to fill.",
+        help="Target batch size.",
     ),
 )
 
@@ -125,15 +211,28 @@ def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str)
 
 
 def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int = 5_000) -> ClusterSettings:
-    """How commands deal with clusters: a person waits, so calls give up after seconds, not after a minute."""
+    """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
+    from ottla.cli.common.client_config import client_properties
     from ottla.client.cluster import ClusterSettings
     from ottla.client.connection import ConnectionSettings
 
-    return ClusterSettings(
+    defaults = ClusterSettings(
         connection=ConnectionSettings(client_id=CLIENT_ID, connect_timeout_ms=patience_ms),
         api_timeout_ms=patience_ms,
         allow_auto_create_topics=allow_auto_create_topics,
     )
+    return client_properties().cluster_settings(defaults)
+
+
+def producer_settings(**defaults: Any) -> ProducerSettings:
+    """Return the running command's producer settings: its flags, then its properties, then `defaults`."""
+    from ottla.cli.common.client_config import client_properties
+    from ottla.client.producer.producer import ProducerSettings
+
+    properties = client_properties(
+        acks="acks", compression="compression.type", linger_ms="linger.ms", batch_size="batch.size"
+    )
+    return properties.producer_settings(ProducerSettings(**{"max_request_size": MAX_REQUEST_BYTES, **defaults}))
 
 
 def parse_settings(pairs: Iterable[str]) -> dict[str, str]:
@@ -142,7 +241,7 @@ def parse_settings(pairs: Iterable[str]) -> dict[str, str]:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not key or not equals:
-            raise click.BadParameter(f"{pair!r} is no KEY=VALUE")
+            raise click.BadParameter(f"expected KEY=VALUE, got {pair!r}")
         settings[key.strip()] = value
     return settings
 
@@ -153,37 +252,37 @@ def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:
     for pair in pairs:
         name, equals, value = pair.partition("=")
         if not name:
-            raise click.BadParameter(f"{pair!r} is no NAME=VALUE")
+            raise click.BadParameter(f"expected NAME=VALUE, got {pair!r}")
         headers.append((name, value.encode("utf-8", "surrogateescape") if equals else None))
     return tuple(headers)
 
 
 def parse_time(text: str, now_ms: int) -> int:
-    """Return milliseconds since 1970 for a time as people give it.
+    """Parse a time into milliseconds since the epoch.
 
-    An ISO 8601 date or time (UTC unless it says otherwise), milliseconds since 1970, or so long ago: -90s, -2h, -1d.
-    Raises `click.BadParameter`.
+    Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
+    `click.BadParameter`.
     """
     ago = _AGO.fullmatch(text)
     if ago is not None:
         return max(now_ms - int(ago[1]) * _UNITS_MS[ago[2]], 0)
     if text.isdecimal():
-        if int(text) > LAST_MS:
-            raise click.BadParameter(f"{text!r} is behind the last time that a record can have, {LAST_MS}")
+        if int(text) > MAX_TIMESTAMP_MS:
+            raise click.BadParameter(f"{text!r} exceeds the maximum timestamp, {MAX_TIMESTAMP_MS}")
         return int(text)
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:
         raise click.BadParameter(
-            f"{text!r} is no time; 2026-05-04T12:00, 1777896000000 (ms) or -2h are understood"
+            f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
         ) from None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
-    return round(moment.timestamp() * 1000)
+    return max(round(moment.timestamp() * 1000), 0)  # negative timestamps have special meanings in ListOffsets
 
 
 def format_time(timestamp_ms: int) -> str:
-    """ISO 8601 in UTC with milliseconds; the number itself where the calendar ends."""
+    """Format a timestamp as ISO 8601 in UTC, or as a number if it is outside the calendar's range."""
     try:
         moment = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
     except (OverflowError, OSError, ValueError):

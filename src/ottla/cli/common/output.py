@@ -1,140 +1,187 @@
-"""How commands speak: data on stdout, talk on stderr, one honest exit code.
+"""Command output and exit codes: data on stdout, messages on stderr, one line per error.
 
-Tables are for people, JSON for programs (`--json`). Every error is one line that says what happened and what to try.
-A closed pipe ends a command in silence, as does Ctrl-C after the command has said where it was.
+Everything printed through this module has its control characters escaped, including newlines.
 """
 
 from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain, islice
 from typing import Any, Final, NoReturn
 
+from ottla.cli.common.escaping import escape, escape_json
 from ottla.cli.common.process import drop_output
+from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.errors import KafkaError
 
 DONE: Final = 0
-ANSWER_IS_NO: Final = 1
-WRONG_USE: Final = 2
+FAILED: Final = 1
+USAGE_ERROR: Final = 2
 UNREACHABLE: Final = 3
-INTERRUPTED: Final = 130
-"""What shells give to a program that Ctrl-C ended."""
+
+BLOCKED_SECONDS: Final = 3
+"""After a stop signal, the time allowed to a command that is stuck in a blocking call."""
+
+SHUTDOWN_SECONDS: Final = 30
+"""After a stop signal, the time allowed for flushing, committing and leaving a group."""
+
+TABLE_PAGE_ROWS: Final = 1000
+"""Rows aligned together on a terminal; this bounds a table's memory."""
 
 UNKNOWN: Final = "-"
-"""What a table says where nothing is known."""
+"""Placeholder for a missing value in a table."""
 
 
 class Refused(Exception):
-    """The command cannot be done; the message says why, in words for a person."""
+    """The command failed (exit code 1). The message is shown to the user."""
 
 
 def no_topic(topic: str) -> Refused:
-    """Return what a command raises for a topic that is not there and that it does not create."""
-    return Refused(f"topic {topic!r} does not exist; `ottla topics list` shows what does")
-
-
-class WrongUse(Exception):
-    """The command makes no sense as given."""
+    """Return the error for a topic that does not exist."""
+    return Refused(f"topic {topic!r} does not exist; see `ottla topics list`")
 
 
 def run(work: Coroutine[Any, Any, int]) -> NoReturn:
-    """Run a command's coroutine, turn what goes wrong into a line and exit with its code."""
-    code = INTERRUPTED
+    """Run a command's coroutine and exit with its code. A stop signal cancels the coroutine."""
+    run_blocking(lambda: _run_until_stopped(work))
+
+
+def run_blocking(work: Callable[[], int]) -> NoReturn:
+    """Run a command, report a failure in one line, and exit with its code."""
+    code = DONE
     try:
-        code = run_loop(work)
+        code = work()
         sys.stdout.flush()
     except BrokenPipeError:
-        code = DONE
         drop_output(sys.stdout)
     except KeyboardInterrupt:
-        pass
-    except WrongUse as error:
-        code = WRONG_USE
-        say_error(str(error))
+        code = INTERRUPTED
     except Refused as error:
-        code = ANSWER_IS_NO
+        code = FAILED
         say_error(str(error))
     except KafkaError as error:
         code = code_of(error)
         say_error(describe_error(error))
     except OSError as error:
-        code = ANSWER_IS_NO
+        code = FAILED
         say_error(describe_os_error(error))
     except ValueError as error:
-        code = WRONG_USE
-        say_error(_describe_misfit(error))
+        code = USAGE_ERROR
+        say_error(_describe_invalid(error))
     sys.exit(code)
 
 
-def run_loop(work: Coroutine[Any, Any, int]) -> int:
-    """Run on uvloop where it is installed, else on asyncio's own loop."""
-    try:
-        import uvloop
-    except ImportError:
-        import asyncio
+def _run_until_stopped(work: Coroutine[Any, Any, int]) -> int:
+    import asyncio
 
-        return asyncio.run(work)
-    return uvloop.run(work)
+    def on_stop() -> None:
+        signals.exit_after(BLOCKED_SECONDS)
+        loop.call_soon_threadsafe(cancel)
+
+    def cancel() -> None:
+        if task.cancel():
+            signals.exit_after(SHUTDOWN_SECONDS)
+
+    loop_factory = None
+    with suppress(ImportError):
+        import uvloop
+
+        loop_factory = uvloop.new_event_loop
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
+        loop = runner.get_loop()
+        task = loop.create_task(work)
+        with StopSignals(on_stop) as signals:
+            try:
+                return loop.run_until_complete(task)
+            except asyncio.CancelledError:
+                sys.stdout.flush()  # may block, so do it while the deadline applies
+                return signals.exit_code or INTERRUPTED
 
 
 def code_of(error: KafkaError) -> int:
     """Return the exit code for a command that ended with this error."""
-    return UNREACHABLE if isinstance(error, ClusterUnreachable | ConnectionLost) else ANSWER_IS_NO
+    return UNREACHABLE if isinstance(error, ClusterUnreachable | ConnectionLost) else FAILED
 
 
 def describe_error(error: KafkaError) -> str:
-    """Return one line about an error, with Kafka's name for it."""
+    """Describe an error in one line, with Kafka's error name."""
     if isinstance(error, ClusterUnreachable):
         tried = "; ".join(f"{address} ({reason})" for address, reason in error.failures.items())
-        return f"cannot reach the cluster: tried {tried}. Is a broker there? Give its address with -b HOST:PORT"
+        return f"cannot reach the cluster: tried {tried}. Is a broker running? Set its address with -b HOST:PORT"
     text = " ".join(str(error).split()) or error.sentence
     return f"{text} [{error.name}]"
 
 
-def _describe_misfit(error: ValueError) -> str:
-    """Return one line about a word that no request can carry; raises any other error, which shows a mistake of ours."""
+def _describe_invalid(error: ValueError) -> str:
+    """Describe an invalid argument or setting. Any other `ValueError` is a bug and is raised again."""
+    from ottla.config.values import ConfigError
     from ottla.protocol.primitives import EncodeError
 
+    if isinstance(error, ConfigError):
+        return str(error)
     if isinstance(error, UnicodeEncodeError):
-        return f"{error.object!r} is no text in UTF-8"
+        return f"{error.object!r} is not valid UTF-8"
     if isinstance(error, EncodeError):
-        return f"what was given is more than a request can carry: {error}"
+        return f"an argument exceeds the protocol's limits: {error}"
     raise error
 
 
 def describe_os_error(error: OSError) -> str:
-    """Return one line about what the system refused, with the file's name where that is known."""
+    """Describe an operating system error in one line, with the file name if known."""
     return f"{error.filename or 'input or output'}: {error.strerror or error}"
 
 
 def say(text: str) -> None:
-    """Talk to the person: stderr. Where nobody listens any more the exit code still tells."""
+    """Print one line on stderr, unless the pipe or terminal is gone."""
     try:
-        sys.stderr.write(text + "\n")
+        sys.stderr.write(escape(text) + "\n")
         sys.stderr.flush()
-    except BrokenPipeError:
+    except OSError:
         drop_output(sys.stderr)
 
 
 def say_error(text: str) -> None:
+    """Print an error on stderr."""
     say(f"ottla: {text}")
 
 
+def warn(text: str) -> None:
+    """Print a warning on stderr."""
+    say(f"ottla: warning: {text}")
+
+
+def say_stopped(count: int, detail: str = "") -> None:
+    """Report how many records a command had processed when a signal stopped it."""
+    if sys.stderr.isatty():
+        say("")  # end the line that shows ^C
+    say(f"stopped after {count_text(count, 'record')}" + (f": {detail}" if detail else ""))
+
+
 def print_json(value: object) -> None:
-    """Print one JSON document, indented where a person looks, and escaped where the output cannot have all letters."""
+    """Print one JSON document: indented on a terminal, ASCII-only if stdout is not UTF-8."""
     indent = 2 if sys.stdout.isatty() else None
-    sys.stdout.write(json.dumps(value, indent=indent, ensure_ascii=sys.stdout.encoding.lower() != "utf-8") + "\n")
+    document = json.dumps(value, indent=indent, ensure_ascii=sys.stdout.encoding.lower() != "utf-8")
+    sys.stdout.write(escape_json(document) + "\n")
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str | None = None) -> None:
-    """Print a table; numbers to the right, None as `-`. Plain tabs where no person looks."""
-    cells = [[UNKNOWN if cell is None else str(cell) for cell in row] for row in rows]
+    """Stream a table: aligned on a terminal, tab-separated otherwise. None is shown as `-`."""
+    columns = [escape(column) for column in columns]
+    cells = ([UNKNOWN if cell is None else escape(str(cell)) for cell in row] for row in rows)
     if not sys.stdout.isatty():
-        for row in [list(columns), *cells]:
+        for row in chain([columns], cells):
             sys.stdout.write("\t".join(row) + "\n")
         return
+    _print_aligned(columns, list(islice(cells, TABLE_PAGE_ROWS)), title and escape(title))
+    while page := list(islice(cells, TABLE_PAGE_ROWS)):
+        _print_aligned(columns, page, None)
+
+
+def _print_aligned(columns: Sequence[str], cells: Sequence[Sequence[str]], title: str | None) -> None:
     from rich import box
     from rich.console import Console
     from rich.table import Table
@@ -155,7 +202,7 @@ def count_text(count: int, one: str, many: str | None = None) -> str:
 
 def print_line(text: str) -> None:
     """Print one line of data."""
-    sys.stdout.write(text + "\n")
+    sys.stdout.write(escape(text) + "\n")
 
 
 def _is_number(cell: str) -> bool:
@@ -163,7 +210,7 @@ def _is_number(cell: str) -> bool:
 
 
 def report_changes(results: Mapping[str, KafkaError | None], done: str, *, as_json: bool) -> int:
-    """Say what became of each named thing: those that worked on stdout, errors on stderr. Returns the exit code."""
+    """Report each result, successes on stdout and errors on stderr, and return the exit code."""
     if as_json:
         print_json([{"name": name, "error": None if row is None else row.name} for name, row in results.items()])
     else:
@@ -174,7 +221,7 @@ def report_changes(results: Mapping[str, KafkaError | None], done: str, *, as_js
 
 
 def failed_rows(results: Iterable[tuple[str, object]]) -> int:
-    """Say a line for each named result that is an error; return the exit code for all of them together."""
+    """Print a line for each result that is an error, and return the combined exit code."""
     codes = set()
     for name, result in results:
         if isinstance(result, KafkaError):
@@ -183,4 +230,4 @@ def failed_rows(results: Iterable[tuple[str, object]]) -> int:
             codes.add(code_of(result))
         else:
             codes.add(DONE)
-    return codes.pop() if len(codes) == 1 else ANSWER_IS_NO if codes else DONE
+    return codes.pop() if len(codes) == 1 else FAILED if codes else DONE

@@ -1,11 +1,4 @@
-"""Standard streams that are not there: nobody reads any more what a command prints, or the caller closed one.
-
-Either way a command does its work and ends with its own exit code, in silence.
-
-Ctrl-C while a command is still being imported: the process ends at once, without a traceback from somewhere.
-
-`hold_off` comes first of all; when a command is there to clean up after itself, `take_again` gives Ctrl-C back to it.
-"""
+"""Process setup: closed standard streams, broken pipes, and Ctrl-C during imports."""
 
 from __future__ import annotations
 
@@ -16,40 +9,40 @@ import threading
 from typing import TextIO
 
 
-def open_missing() -> None:
-    """Let standard streams that the caller closed lead nowhere.
+def open_missing_streams() -> None:
+    """Open /dev/null for each standard stream that the parent process closed.
 
-    Else the next file or socket would be taken for them, and libuv, below uvloop, ends the process over that.
+    Otherwise the next file or socket gets that descriptor, which makes libuv abort.
     """
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
-            _lead_nowhere(descriptor)
+            _redirect_to_null(descriptor)
             setattr(sys, name, os.fdopen(descriptor, "w" if descriptor else "r", encoding="utf-8", closefd=False))
 
 
 def drop_output(stream: TextIO) -> None:
-    """Let what is left in a stream go nowhere, and keep the interpreter from complaining about it while it ends."""
-    _lead_nowhere(stream.fileno())
+    """Discard a stream's remaining output, so that the flush at interpreter exit cannot fail."""
+    _redirect_to_null(stream.fileno())
 
 
-def _lead_nowhere(descriptor: int) -> None:
-    nowhere = os.open(os.devnull, os.O_RDWR)
-    if nowhere != descriptor:
-        os.dup2(nowhere, descriptor)
-        os.close(nowhere)
+def _redirect_to_null(descriptor: int) -> None:
+    null = os.open(os.devnull, os.O_RDWR)
+    if null != descriptor:
+        os.dup2(null, descriptor)
+        os.close(null)
 
 
-def hold_off() -> None:
-    """Let Ctrl-C end the process as the system does, unless it is ignored or somebody else's affair."""
-    if _is_ours() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+def exit_on_interrupt() -> None:
+    """Make Ctrl-C end the process without a traceback during imports. A custom handler is left in place."""
+    if _is_main_thread() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def take_again() -> None:
-    """Let Ctrl-C be a `KeyboardInterrupt` again, and what asyncio makes of it."""
-    if _is_ours() and signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
+def raise_on_interrupt() -> None:
+    """Make Ctrl-C raise `KeyboardInterrupt` again."""
+    if _is_main_thread() and signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def _is_ours() -> bool:
+def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()

@@ -1,4 +1,4 @@
-"""A progress bar on stderr, for long work that a person watches while data goes elsewhere."""
+"""A progress bar on stderr for long-running commands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class Progress(Protocol):
-    """Something that can be told how far the work is."""
+    """Receives progress updates."""
 
     def advance(self, count: int) -> None: ...
 
@@ -18,10 +18,10 @@ class Progress(Protocol):
 
 class _Silent:
     def advance(self, count: int) -> None:
-        """Say nothing."""
+        """Ignore the update."""
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing."""
 
 
 class _Bar:
@@ -38,12 +38,12 @@ class _Bar:
 
 
 def no_progress() -> Progress:
-    """Nothing to look at."""
+    """Return a progress display that shows nothing."""
     return _Silent()
 
 
 def progress_bar(total: int) -> Progress:
-    """A bar with count, rate and the time that is left."""
+    """Start a bar that shows the count and the remaining time."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
     from rich.progress import Progress as Bar

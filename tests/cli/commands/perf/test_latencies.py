@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from ottla.cli.commands.perf.latencies import MOST_SAMPLES, Latencies, figures_line, timed_each
+from ottla.cli.commands.perf.latencies import MAX_SAMPLES, Latencies, figures_line, timed_each
 
 
 def test_figures_are_those_of_kafkas_tools() -> None:
@@ -45,4 +45,4 @@ def test_few_records_are_all_timed_and_of_many_a_part(records: int, each: int) -
 
 
 def test_never_more_are_timed_than_are_kept() -> None:
-    assert -(-1_000_000_000 // timed_each(1_000_000_000)) <= MOST_SAMPLES
+    assert -(-1_000_000_000 // timed_each(1_000_000_000)) <= MAX_SAMPLES

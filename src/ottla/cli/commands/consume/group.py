@@ -75,7 +75,7 @@ class SharedReading(RebalanceListener):
             while self._limit is None or self._count < self._limit:
                 await self._read()
         except asyncio.CancelledError:
-            say("\n" + where_it_was(self._count, self._places))
+            say(where_it_was(self._count, self._places))
             raise
 
     async def _read(self) -> None:

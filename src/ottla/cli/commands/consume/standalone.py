@@ -178,4 +178,4 @@ class Reading:
     async def _say_where(self) -> None:
         """Ctrl-C: say where each partition would go on."""
         places = {tp: self._consumer.known_position(tp) for tp in self._consumer.assignment}
-        say("\n" + where_it_was(self._count, places))
+        say(where_it_was(self._count, places))

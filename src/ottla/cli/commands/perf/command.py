@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import click
 
-from ottla.cli.common.options import MOST_PER_SECOND, Amount, bootstrap_option, examples, json_option, producer_options
+from ottla.cli.common.options import MAX_PER_SECOND, Amount, bootstrap_option, examples, json_option, producer_options
 from ottla.cli.common.output import DONE, Refused, count_text, print_json, print_line, run, say
 
 
@@ -49,7 +49,7 @@ def perf() -> None:
 @click.option(
     "-r",
     "--rate",
-    type=Amount(MOST_PER_SECOND, above_zero=True),
+    type=Amount(MAX_PER_SECOND, above_zero=True),
     metavar="N",
     help="Records per second; else all it takes.",
 )
@@ -191,7 +191,7 @@ def _rates_line(count: int, size_bytes: int, seconds: float) -> str:
 @click.option(
     "-r",
     "--rate",
-    type=Amount(MOST_PER_SECOND, above_zero=True),
+    type=Amount(MAX_PER_SECOND, above_zero=True),
     metavar="N",
     default=400.0,
     show_default=True,

@@ -8,7 +8,7 @@ from typing import Final
 
 PERCENTILES: Final = (50.0, 90.0, 95.0, 99.0, 99.9)
 
-MOST_SAMPLES: Final = 500_000
+MAX_SAMPLES: Final = 500_000
 """So many times are kept at most, as by kafka-producer-perf-test; 4 MB of them."""
 
 ENOUGH_SAMPLES: Final = 1_000
@@ -44,7 +44,7 @@ class Latencies:
 
 def timed_each(records: int) -> int:
     """Return which of so many records are timed: every one (1), every second (2) ..."""
-    return max(1, min(SPARSE, records // ENOUGH_SAMPLES), -(-records // MOST_SAMPLES))
+    return max(1, min(SPARSE, records // ENOUGH_SAMPLES), -(-records // MAX_SAMPLES))
 
 
 def figures_line(name: str, figures: Mapping[str, float]) -> str:

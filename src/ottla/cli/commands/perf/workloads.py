@@ -17,7 +17,7 @@ from typing import Final
 
 from ottla.cli.commands.perf.latencies import Latencies, timed_each
 from ottla.cli.common.options import cluster_settings
-from ottla.cli.common.output import Refused, count_text, say
+from ottla.cli.common.output import Refused, count_text, say_stopped
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.producer.batch import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
@@ -141,7 +141,7 @@ async def _interval_lines(count: Callable[[], int], tell: Tell) -> AsyncIterator
     try:
         yield
     except asyncio.CancelledError:
-        _say_stopped(count())
+        say_stopped(count())
         raise
     finally:
         telling.cancel()
@@ -155,10 +155,6 @@ async def _tell_intervals(count: Callable[[], int], tell: Tell) -> None:
         rate = (count_now - count_then) / (now - then)
         tell(f"{count_text(count_now, 'record')} so far, {rate:,.0f} records/s")
         then, count_then = now, count_now
-
-
-def _say_stopped(count: int) -> None:
-    say(f"\nstopped after {count_text(count, 'record')}")
 
 
 async def measure_latency(
@@ -203,7 +199,7 @@ async def measure_latency(
                     raise error
             await asyncio.wait_for(reader, LATE_SECONDS)
         except asyncio.CancelledError:
-            _say_stopped(len(received))
+            say_stopped(len(received))
             raise
         except TimeoutError:
             raise Refused(f"only {len(received):,} of {count_text(records, 'record')} came back") from None

@@ -1,0 +1,84 @@
+"""The client configuration of the running command.
+
+In increasing precedence: the command's defaults, OTTLA_BOOTSTRAP, the profile, `--config` files, `-X`, and dedicated
+flags such as `-b` and `--acks`.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import click
+from click.core import ParameterSource
+
+from ottla.cli.common.output import describe_os_error, warn
+from ottla.cli.log_format import LogLines
+from ottla.client.profiles import read_profile
+from ottla.client.properties import PROPERTIES, ClientProperties
+from ottla.config.properties import read_properties
+from ottla.config.values import ConfigError
+
+_SOURCES: Final = "ottla.property_sources"
+
+
+def load_properties(profile: str | None, files: Sequence[str], overrides: Mapping[str, str]) -> ClientProperties:
+    """Read and validate the running command's properties. Raises `click.UsageError` or `ConfigError`."""
+    try:
+        sources = [*([read_profile(profile)] if profile else []), *map(read_properties, files), overrides]
+    except OSError as error:
+        raise click.UsageError(f"cannot read {describe_os_error(error)}") from None
+    click.get_current_context().meta[_SOURCES] = sources
+    properties = client_properties()
+    warn_ignored(properties)
+    return properties
+
+
+def client_properties(**flags: str) -> ClientProperties:
+    """Return the running command's properties; outside a command there are none.
+
+    Args:
+        flags: For each parameter of the command, the property that it overrides when the user gives it.
+    """
+    context = click.get_current_context(silent=True)
+    if context is None:
+        return ClientProperties()
+    flags["bootstrap"] = "bootstrap.servers"
+    defaults = {"bootstrap.servers": context.params.get("bootstrap")}
+    given = {name: context.params[parameter] for parameter, name in flags.items() if is_given(parameter)}
+    return ClientProperties(defaults, *context.meta.get(_SOURCES, ()), given)
+
+
+def is_given(parameter: str) -> bool:
+    """Return whether the user set this parameter on the command line."""
+    return click.get_current_context().get_parameter_source(parameter) is ParameterSource.COMMANDLINE
+
+
+def warn_ignored(properties: ClientProperties) -> None:
+    """Warn about each unsupported property. Raises `ConfigError` for a misspelled `security.protocol`."""
+    for name in properties.ignored:
+        from difflib import get_close_matches
+
+        similar = get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)
+        if similar == ["security.protocol"]:  # ignoring it would connect in plaintext
+            raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
+        warn(f"ignoring unsupported client property {name!r}" + (f"; did you mean {similar[0]}?" if similar else ""))
+
+
+@contextmanager
+def client_logging(*, is_verbose: bool) -> Iterator[None]:
+    """Write the client's warnings to stderr, and its request trace if `is_verbose`."""
+    logger = logging.getLogger("ottla.client")
+    handler = logging.StreamHandler()
+    handler.setFormatter(LogLines())
+    level = logger.level
+    logger.addHandler(handler)
+    logger.setLevel(logging.DEBUG if is_verbose else logging.WARNING)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
+        logger.removeHandler(handler)

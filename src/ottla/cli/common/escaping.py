@@ -1,0 +1,26 @@
+"""Escape control characters, so that untrusted text cannot forge a row or a log line, or control the terminal."""
+
+from __future__ import annotations
+
+from typing import Final
+
+# DEL, C1, the Unicode line separators, and the bidirectional overrides and isolates.
+_ABOVE_C0: Final = (*range(0x7F, 0xA0), *range(0x2028, 0x202F), *range(0x2066, 0x206A))
+_TEXT: Final = {code: ascii(chr(code))[1:-1] for code in (*range(0x20), *_ABOVE_C0)}
+_MULTILINE: Final = {code: escaped for code, escaped in _TEXT.items() if chr(code) not in "\n\t"}
+_JSON: Final = {code: f"\\u{code:04x}" for code in _ABOVE_C0}
+
+
+def escape(text: str) -> str:
+    """Return `text` as one line, with control characters as backslash escapes."""
+    return text if text.isprintable() else text.translate(_TEXT)
+
+
+def escape_multiline(text: str) -> str:
+    """Like `escape`, but keep newlines and tabs."""
+    return text if text.isprintable() else text.translate(_MULTILINE)
+
+
+def escape_json(document: str) -> str:
+    """Escape the control characters that JSON allows in strings. The document's value is unchanged."""
+    return document if document.isascii() and "\x7f" not in document else document.translate(_JSON)

@@ -1,0 +1,261 @@
+"""Client settings from Kafka's property names, as the Java client and librdkafka spell them.
+
+    properties = ClientProperties.from_file("client.properties")
+    producer = Producer(
+        properties.bootstrap or "localhost:9092",
+        settings=properties.producer_settings(),
+        cluster=properties.cluster_settings(),
+    )
+
+To support another property, add a row to `PROPERTIES`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
+
+from ottla.client.cluster import ClusterSettings
+from ottla.client.metadata import parse_bootstrap
+from ottla.client.profiles import read_profile
+from ottla.config.properties import read_properties
+from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
+from ottla.model import IsolationLevel
+
+if TYPE_CHECKING:
+    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.group.membership import GroupSettings
+    from ottla.client.producer.producer import ProducerSettings
+
+Section = Literal["client", "security", "connection", "cluster", "producer", "fetch", "group"]
+Parser = Callable[[str], object]
+"""Converts a property's text. Raises `ValueError` with a message that is shown to the user."""
+
+
+class Property(NamedTuple):
+    """One property. `field` defaults to the name with underscores; `aliases` are librdkafka's names for it."""
+
+    section: Section
+    parse: Parser
+    field: str | None = None
+    aliases: tuple[str, ...] = ()
+
+
+def _integer(minimum: int = 0, maximum: int = INT32_MAX, *, unit: int = 1) -> Parser:
+    def parse(text: str) -> int:
+        if not text.removeprefix("-").isdecimal() or not minimum <= int(text) <= maximum:
+            raise ValueError(f"expected an integer from {minimum} to {maximum}, got {text!r}")
+        return int(text) * unit
+
+    return parse
+
+
+def _milliseconds(text: str) -> float:
+    if not text.replace(".", "", 1).isdecimal() or float(text) > INT32_MAX:
+        raise ValueError(f"expected a number from 0 to {INT32_MAX}, got {text!r}")
+    return float(text)
+
+
+def _choice(*names: str, **values: object) -> Parser:
+    choices = {name: name for name in names} | values
+
+    def parse(text: str) -> object:
+        for name, value in choices.items():
+            if name.lower() == text.lower():
+                return value
+        raise ValueError(f"expected one of {', '.join(choices)}, got {text!r}")
+
+    return parse
+
+
+def _with_special(special: Mapping[str, object], parse: Parser) -> Parser:
+    """Extend a parser with values that have a special meaning, such as 0 for no timeout."""
+    return lambda text: special[text] if text in special else parse(text)
+
+
+def _bootstrap(text: str) -> str:
+    parse_bootstrap(text)
+    return text
+
+
+def _offset_reset(text: str) -> str:
+    from ottla.client.consumer.subscription import OffsetReset
+
+    policy = _LIBRDKAFKA_RESETS.get(text, text)
+    OffsetReset(policy, lambda: 0)  # validates the policy
+    return policy
+
+
+def _assignors(text: str) -> tuple[str, ...]:
+    names = [name.strip().removeprefix("org.apache.kafka.clients.consumer.") for name in text.split(",")]
+    return tuple(_JAVA_ASSIGNORS.get(name, name) for name in names)
+
+
+_BOOLEAN: Final = _with_special({"1": True, "0": False}, _choice(true=True, false=False))
+_LEVEL: Final = _with_special({"-1": None}, _integer(-131_072, 22))
+_SECURE_PROTOCOLS: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
+_LIBRDKAFKA_RESETS: Final = {
+    "smallest": "earliest",
+    "beginning": "earliest",
+    "largest": "latest",
+    "end": "latest",
+    "error": "none",
+}
+_JAVA_ASSIGNORS: Final = {
+    "RangeAssignor": "range",
+    "RoundRobinAssignor": "roundrobin",
+    "CooperativeStickyAssignor": "cooperative-sticky",
+}
+
+PROPERTIES: Final[Mapping[str, Property]] = {
+    "bootstrap.servers": Property("client", _bootstrap, aliases=("metadata.broker.list",)),
+    "security.protocol": Property("security", _choice("PLAINTEXT")),
+    "client.id": Property("connection", str),
+    "request.timeout.ms": Property("connection", _integer(1), aliases=("socket.timeout.ms",)),
+    "socket.connection.setup.timeout.ms": Property("connection", _integer(1), "connect_timeout_ms"),
+    "allow.auto.create.topics": Property("cluster", _BOOLEAN),
+    "default.api.timeout.ms": Property("cluster", _integer(), "api_timeout_ms"),
+    "metadata.max.age.ms": Property("cluster", _integer(1, INT64_MAX)),
+    "metadata.recovery.rebootstrap.trigger.ms": Property("cluster", _integer(0, INT64_MAX)),
+    "reconnect.backoff.ms": Property("cluster", _integer()),
+    "reconnect.backoff.max.ms": Property("cluster", _integer()),
+    "retry.backoff.ms": Property("cluster", _integer()),
+    "retry.backoff.max.ms": Property("cluster", _integer()),
+    "acks": Property("producer", _choice("0", "1", "all", "-1"), aliases=("request.required.acks",)),
+    "batch.size": Property("producer", _with_special({"0": 1}, _integer())),
+    "buffer.memory": Property("producer", _integer(1, INT64_MAX)),
+    "queue.buffering.max.kbytes": Property("producer", _integer(1, unit=1024), "buffer_memory"),
+    "compression.type": Property(
+        "producer", _choice("none", "gzip", "snappy", "lz4", "zstd"), aliases=("compression.codec",)
+    ),
+    "compression.level": Property("producer", _LEVEL),
+    "compression.gzip.level": Property("client", _with_special({"-1": None}, _integer(1, 9))),
+    "compression.lz4.level": Property("client", _integer(1, 17)),
+    "compression.zstd.level": Property("client", _integer(-131_072, 22)),
+    "delivery.timeout.ms": Property(
+        "producer", _with_special({"0": INT32_MAX}, _integer()), aliases=("message.timeout.ms",)
+    ),
+    "enable.idempotence": Property("producer", _BOOLEAN),
+    "linger.ms": Property("producer", _milliseconds, aliases=("queue.buffering.max.ms",)),
+    "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
+    "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
+    "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
+    "auto.offset.reset": Property("fetch", _offset_reset),
+    "check.crcs": Property("fetch", _BOOLEAN),
+    "client.rack": Property("fetch", str),
+    "fetch.max.bytes": Property("fetch", _integer()),
+    "fetch.max.wait.ms": Property("fetch", _integer(), aliases=("fetch.wait.max.ms",)),
+    "fetch.min.bytes": Property("fetch", _integer()),
+    "isolation.level": Property("fetch", _choice(**{level.name.lower(): level for level in IsolationLevel})),
+    "max.partition.fetch.bytes": Property("fetch", _integer(), aliases=("fetch.message.max.bytes",)),
+    "queued.max.messages.kbytes": Property("fetch", _integer(1, unit=1024), "max_buffered_bytes"),
+    "auto.commit.interval.ms": Property("group", _integer(1)),
+    "enable.auto.commit": Property("group", _BOOLEAN),
+    "group.id": Property("group", str),
+    "group.instance.id": Property("group", lambda text: text or None),
+    "group.protocol": Property("group", _choice("classic", "consumer")),
+    "group.remote.assignor": Property("group", lambda text: text or None),
+    "heartbeat.interval.ms": Property("group", _integer(1)),
+    "max.poll.interval.ms": Property("group", _integer(1)),
+    "partition.assignment.strategy": Property("group", _assignors, "assignors"),
+    "session.timeout.ms": Property("group", _integer(1)),
+}
+
+_ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
+
+
+class ClientProperties:
+    """Validated client properties. Each `*_settings` method applies them on top of the given defaults.
+
+    Attributes:
+        ignored: The given names that this client does not support.
+    """
+
+    def __init__(self, *sources: Mapping[str, object]) -> None:
+        """Merge `sources`; later ones take precedence. A value of None is skipped.
+
+        Raises:
+            ConfigError: A value is invalid. The message names the property.
+        """
+        texts: dict[str, str] = {}
+        for source in sources:
+            for given, value in source.items():
+                if value is not None:
+                    name = _ALIASES.get(given, given)
+                    texts.pop(name, None)  # keep precedence order: two properties may set the same field
+                    texts[name] = ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
+        for address in texts.get("bootstrap.servers", "").split(","):
+            scheme = address.strip().rpartition("://")[0].upper()
+            if scheme in _SECURE_PROTOCOLS:  # SSL://host must not fall back to plaintext
+                texts.setdefault("security.protocol", scheme)
+        self.ignored = tuple(name for name in texts if name not in PROPERTIES)
+        self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
+
+    @classmethod
+    def from_file(cls, path: str | os.PathLike[str]) -> Self:
+        """Read a properties file. Raises `OSError` or `ConfigError`."""
+        return cls(read_properties(path))
+
+    @classmethod
+    def from_profile(cls, name: str) -> Self:
+        """Read a named profile. Raises `OSError` or `ConfigError`."""
+        return cls(read_profile(name))
+
+    @property
+    def bootstrap(self) -> str | None:
+        """The value of `bootstrap.servers`, if set."""
+        return self._values.get("bootstrap.servers")
+
+    def get(self, name: str, default: object = None) -> Any:
+        """Return the parsed value of the property with this Java name, or `default`."""
+        return self._values.get(name, default)
+
+    def cluster_settings(self, defaults: ClusterSettings | None = None) -> ClusterSettings:
+        """Return the `cluster` argument of a producer, consumer or admin client."""
+        defaults = defaults or ClusterSettings()
+        connection = replace(defaults.connection, **self._fields("connection"))
+        return replace(defaults, connection=connection, **self._fields("cluster"))
+
+    def producer_settings(self, defaults: ProducerSettings | None = None) -> ProducerSettings:
+        """Return a producer's `settings`. Raises `ConfigError` if they contradict `enable.idempotence=true`."""
+        from ottla.client.producer.producer import ProducerSettings
+
+        settings = replace(defaults or ProducerSettings(), **self._fields("producer"))
+        if self.get("enable.idempotence") and str(settings.acks) in ("0", "1"):
+            raise ConfigError(f"enable.idempotence=true requires acks=all, got acks={settings.acks}")
+        level = self.get(f"compression.{settings.compression_type}.level", settings.compression_level)
+        return replace(settings, compression_level=level)
+
+    def fetch_settings(self, defaults: FetchSettings | None = None) -> FetchSettings:
+        """Return a consumer's `settings`."""
+        from ottla.client.consumer.fetcher import FetchSettings
+
+        return replace(defaults or FetchSettings(), **self._fields("fetch"))
+
+    def group_settings(self, defaults: GroupSettings | None = None) -> GroupSettings | None:
+        """Return a consumer's `group`, or None without a group id. Raises `ConfigError` for inconsistent values."""
+        from ottla.client.group.membership import GroupSettings
+
+        if defaults is None and not self.get("group.id"):
+            return None
+        fields = self._fields("group")
+        try:
+            return GroupSettings(**fields) if defaults is None else replace(defaults, **fields)
+        except ValueError as error:
+            raise ConfigError(str(error)) from None
+
+    def _fields(self, section: Section) -> dict[str, Any]:
+        return {
+            PROPERTIES[name].field or name.replace(".", "_"): value
+            for name, value in self._values.items()
+            if PROPERTIES[name].section == section
+        }
+
+
+def _parse(name: str, text: str) -> Any:
+    try:
+        return PROPERTIES[name].parse(text)
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from None
