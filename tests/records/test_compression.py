@@ -9,12 +9,12 @@ import cramjam
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from xxhash import xxh32_intdigest
 
 from ottla.errors import InvalidRecord, UnsupportedCompressionType
 from ottla.records.compression import Codec, deflate, inflate
 from ottla.records.lz4_frame import inflate_lz4
 from ottla.records.snappy_stream import inflate_snappy
-from ottla.records.xxhash32 import xxhash32
 from ottla.records.zstd_frame import inflated_bound
 
 PACKING = [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD]
@@ -86,7 +86,7 @@ def test_many_tiny_gzip_members_cost_no_more_than_their_length() -> None:
 def test_an_lz4_block_inflates_to_up_to_what_its_frame_declares(size: int) -> None:
     block = bytes(cramjam.lz4.compress_block(bytes(size), store_size=False))
     descriptor = b"\x60\x70"  # independent blocks of up to 4 MiB
-    header = b"\x04\x22\x4d\x18" + descriptor + bytes([xxhash32(descriptor) >> 8 & 0xFF])
+    header = b"\x04\x22\x4d\x18" + descriptor + bytes([xxh32_intdigest(descriptor) >> 8 & 0xFF])
     frame = header + len(block).to_bytes(4, "little") + block + bytes(4)
 
     assert inflate_lz4(memoryview(frame), size) == bytes(size)
@@ -110,19 +110,6 @@ def test_our_lz4_frames_are_read_by_the_reference_library() -> None:
 
 def test_snappy_without_framing_is_read() -> None:
     assert inflate_snappy(memoryview(bytes(cramjam.snappy.compress_raw(TEXT))), 1 << 20) == TEXT
-
-
-@pytest.mark.parametrize(
-    ("data", "expected"),
-    [
-        (b"", 0x02CC5D05),
-        (b"a", 0x550D7456),
-        (b"abc", 0x32D153FF),
-        (b"Nobody inspects the spammish repetition", 0xE2293B2F),
-    ],
-)
-def test_xxhash32_has_the_published_values(data: bytes, expected: int) -> None:
-    assert xxhash32(data) == expected
 
 
 @given(st.binary(max_size=300), st.integers(1, 60), st.sampled_from([-5, 3, 19]))

@@ -1,6 +1,5 @@
-"""Records: bytes to batches and back, without a socket, a file or a clock.
+"""Encoding, decoding and validation of record batches, without I/O.
 
-Every room handles records as bytes with a readable front; this one knows what the bytes mean. `batch` views a v2 batch,
-`validation` decides whether a produced one may enter a log, `builder` makes one, `legacy` reads what was written before
-Kafka 0.11. Nothing here asks the operating system for anything.
+`batch` is a view of a v2 batch, `validation` checks produced batches, `builder` creates batches, and `legacy` reads the
+formats before Kafka 0.11.
 """

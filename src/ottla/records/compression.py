@@ -1,11 +1,8 @@
-"""Codec numbers to compressing and inflating functions, and the bound on what records may inflate to.
+"""Compression codecs and the limit on decompressed size.
 
-Damage in a compressed payload is `InvalidRecord`: the batch's checksum has been right by then, so sending it again
-would not help, which is what `CorruptMessage` would tell a producer to do. Kafka answers UNKNOWN_SERVER_ERROR there.
-
-Every function that inflates stops at a limit before it has allocated much more, so that a bomb costs bounded memory.
-
-The library of the codecs but gzip is loaded with the first batch that needs it: a start has no time for it.
+A corrupt payload raises `InvalidRecord` (Kafka: UNKNOWN_SERVER_ERROR). The batch CRC was valid, so the retry that
+`CorruptMessage` triggers would not help. Decompression stops at a size limit, which bounds the memory of a compression
+bomb. Codec libraries are imported on first use to keep startup short.
 """
 
 from __future__ import annotations
@@ -17,7 +14,7 @@ from ottla.errors import UnsupportedCompressionType
 from ottla.records.gzip_stream import deflate_gzip, inflate_gzip
 
 MAX_INFLATED_BYTES: Final = 256 * 1024 * 1024
-"""What one batch may inflate to where no topic sets a lower bound: far above what a client's buffer holds (32 MiB)."""
+"""The default limit on a batch's decompressed size, far above a producer's default buffer of 32 MiB."""
 
 
 class Codec(IntEnum):
@@ -31,9 +28,9 @@ class Codec(IntEnum):
 
     @classmethod
     def of(cls, number: int) -> Codec:
-        """Raises `UnsupportedCompressionType` for a number without a codec."""
+        """Return the codec with this id. Raises `UnsupportedCompressionType`."""
         if number > Codec.ZSTD:
-            raise UnsupportedCompressionType(f"no codec has the number {number}")
+            raise UnsupportedCompressionType(f"unknown compression codec {number} (expected 0 to 4)")
         return _CODECS[number]
 
     @classmethod
@@ -46,11 +43,6 @@ _CODECS: Final = (Codec.NONE, Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD)
 
 DEFAULT_LEVELS: Final[dict[Codec, int]] = {Codec.GZIP: -1, Codec.LZ4: 9, Codec.ZSTD: 3}
 """Kafka's `compression.<codec>.level` defaults; none and snappy have no levels."""
-
-_GZIP_WINDOW: Final = 31  # zlib's way of asking for a gzip wrapper around the largest window
-
-_GZIP_FLAGS_AT: Final = 3
-_GZIP_RESERVED_FLAGS: Final = 0xE0
 
 
 def deflate(codec: Codec, data: bytes | bytearray | memoryview, level: int | None = None) -> bytes:
@@ -74,7 +66,7 @@ def deflate(codec: Codec, data: bytes | bytearray | memoryview, level: int | Non
 
 
 def inflate(codec: Codec, data: memoryview, limit_bytes: int = MAX_INFLATED_BYTES) -> bytes:
-    """Return the records' bytes. Raises `InvalidRecord` where they are damaged or would exceed `limit_bytes`."""
+    """Decompress records. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
     if codec == Codec.NONE:
         return bytes(data)
     if codec == Codec.SNAPPY:

@@ -1,7 +1,6 @@
-"""CRC-32C (Castagnoli), the checksum of v2 batches, snapshots of producers and fetch-session caches.
+"""CRC-32C (Castagnoli), the checksum of v2 batches and producer snapshots.
 
-The `crc32c` wheel uses the processor's own instruction and takes any buffer without copying it. CRC-32 of the older
-formats is `zlib.crc32`.
+The `crc32c` package uses the CPU instruction and accepts any buffer without copying. Older formats use `zlib.crc32`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ Checksum: TypeAlias = Callable[[bytes | bytearray | memoryview, int], int]
 def _load() -> Checksum:
     try:
         checksum: Checksum = load_extension("crc32c", "_crc32c").crc32c
-    except ImportError:  # a package that is built in another way
+    except ImportError:  # the package has a different layout
         from crc32c import crc32c as checksum
     return checksum
 
@@ -26,5 +25,5 @@ _crc32c: Final = _load()
 
 
 def crc32c(data: bytes | bytearray | memoryview, value: int = 0) -> int:
-    """Return the unsigned checksum of `data`, continuing from the checksum `value` of what came before."""
+    """Return the unsigned checksum of `data`; `value` is the checksum of any preceding data."""
     return _crc32c(data, value)

@@ -1,7 +1,7 @@
-"""gzip as Java's streams read it, within a bound.
+"""Size-limited gzip, compatible with Java's streams.
 
-Members may follow each other; what comes after the last one and is none is ignored. zlib does the work, which stops at
-a given size of output, and it is fed piece by piece, so that many tiny members cost no more than their length.
+Concatenated members are read in order and trailing garbage is ignored. zlib is fed in pieces, so that many tiny members
+take linear time.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from typing import Final
 from ottla.errors import InvalidRecord
 
 _MAGIC: Final = b"\x1f\x8b"
-_WINDOW: Final = 31  # zlib's way of asking for a gzip wrapper around the largest window
+_WINDOW: Final = 31  # selects the gzip wrapper and the largest window
 _PIECE_BYTES: Final = 16 * 1024
 _FLAGS_AT: Final = 3
 _RESERVED_FLAGS: Final = 0xE0
 
 
 def deflate_gzip(data: bytes | bytearray | memoryview, level: int) -> bytes:
-    """Return `data` as one member; level -1 is zlib's own choice."""
+    """Compress `data` as one member; level -1 is zlib's default."""
     return zlib.compress(data, level, _WINDOW)
 
 
 def inflate_gzip(data: memoryview, limit_bytes: int) -> bytes:
-    """Return what all members hold. Raises `InvalidRecord` for damage, and above `limit_bytes`."""
+    """Decompress all members. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
     packed = bytes(data)
     parts: list[bytes] = []
     left = limit_bytes
@@ -33,20 +33,20 @@ def inflate_gzip(data: memoryview, limit_bytes: int) -> bytes:
         try:
             position, left = _inflate_member(packed, position, left, parts)
         except zlib.error as error:
-            raise InvalidRecord(f"gzip data is damaged: {error}") from error
+            raise InvalidRecord(f"gzip data is corrupt: {error}") from error
         if left < 0:
-            raise InvalidRecord(f"the records inflate to more than {limit_bytes} bytes")
+            raise InvalidRecord(f"decompressed records exceed the limit of {limit_bytes} bytes")
         if packed[position : position + 2] != _MAGIC:
             return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
 def _inflate_member(packed: bytes, position: int, left: int, parts: list[bytes]) -> tuple[int, int]:
-    """Add to `parts` what the member at `position` holds; return where it ends, and `left` less what it gave."""
+    """Decompress one member into `parts`; return its end position and the remaining byte budget."""
     stream = zlib.decompressobj(_WINDOW)
     piece = _without_reserved_flags(packed[position : position + _PIECE_BYTES])
     while True:
         if not piece:
-            raise InvalidRecord("a gzip stream is cut short")
+            raise InvalidRecord("truncated gzip stream")
         part = stream.decompress(piece, left + 1)
         parts.append(part)
         position += len(piece)
@@ -57,7 +57,7 @@ def _inflate_member(packed: bytes, position: int, left: int, parts: list[bytes])
 
 
 def _without_reserved_flags(piece: bytes) -> bytes:
-    """Java does not look at these bits, zlib refuses them."""
+    """Clear the reserved flags, which Java ignores and zlib rejects."""
     if len(piece) <= _FLAGS_AT or not piece[_FLAGS_AT] & _RESERVED_FLAGS:
         return piece
     return piece[:_FLAGS_AT] + bytes([piece[_FLAGS_AT] & ~_RESERVED_FLAGS]) + piece[_FLAGS_AT + 1 :]

@@ -1,6 +1,6 @@
-"""The hashes that decide where things go: keys to partitions, groups and transactional ids to coordinators.
+"""Hashes that map keys to partitions, and group and transactional ids to coordinators.
 
-Both must equal Java's, or two clients would put one key into two partitions.
+They must match Java's, or different clients would send one key to different partitions.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def partition_for_key(key: bytes, partition_count: int) -> int:
 
 
 def java_string_hash(text: str) -> int:
-    """Return what Java's `String.hashCode` gives: signed 32 bits over UTF-16 code units."""
+    """Return Java's `String.hashCode`: signed 32 bits over UTF-16 code units."""
     value = 0
     units = text.encode("utf-16-be", "surrogatepass")
     for position in range(0, len(units), 2):
@@ -63,5 +63,5 @@ def coordinator_partition(key: str, partition_count: int) -> int:
 
 
 def share_partition_key(group_id: str, topic_id_text: str, partition: int) -> str:
-    """Return the key by which a share partition's state finds its coordinator (KIP-932)."""
+    """Return the coordinator key of a share partition (KIP-932)."""
     return f"{group_id}:{topic_id_text}:{partition}"

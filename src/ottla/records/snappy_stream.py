@@ -1,9 +1,8 @@
-"""Snappy as Kafka writes it: in the framing of snappy-java, called xerial.
+"""Snappy in the xerial framing of snappy-java, which Kafka uses.
 
-A stream is a 16-byte header (magic, version 1, oldest compatible version 1; readers look at the magic only), then
-blocks of a 4-byte big-endian length and that many bytes of raw snappy. A header may stand again between blocks, since
-streams can be joined. Input without the header is one block of raw snappy, which is how snappy-java reads what other
-libraries wrote.
+A 16-byte header (magic, version 1, minimum version 1; only the magic is checked) precedes raw snappy blocks, each with
+a 4-byte big-endian length. Concatenated streams repeat the header. Input without a header is read as one raw block, as
+in snappy-java.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ def deflate_snappy(data: bytes | bytearray | memoryview) -> bytes:
 
 
 def inflate_snappy(data: memoryview, limit_bytes: int) -> bytes:
-    """Return what `data` holds. Raises `InvalidRecord` where snappy-java fails, and above `limit_bytes`."""
+    """Decompress `data`. Raises `InvalidRecord` if snappy-java would fail or the output exceeds `limit_bytes`."""
     header = bytes(data[:_HEADER_BYTES])
     if len(header) < _HEADER_BYTES or header[:8] != _MAGIC:
         return _inflate_block(data, limit_bytes)
@@ -44,14 +43,14 @@ def inflate_snappy(data: memoryview, limit_bytes: int) -> bytes:
     end = len(data)
     while position < end:
         if end - position < _INT.size:
-            break  # too little for another block; snappy-java takes that for the end
+            break  # snappy-java treats a partial length as the end
         size: int = _INT.unpack_from(data, position)[0]
         if size == _MAGIC_INT and bytes(data[position : position + 8]) == _MAGIC:
             position += _HEADER_BYTES
             continue
         position += 4
         if size < 0 or size > end - position:
-            raise InvalidRecord(f"a snappy block of {size} bytes, with {end - position} bytes left")
+            raise InvalidRecord(f"invalid snappy block size {size}: {end - position} bytes remain")
         part = _inflate_block(data[position : position + size], left)
         position += size
         left -= len(part)
@@ -60,10 +59,10 @@ def inflate_snappy(data: memoryview, limit_bytes: int) -> bytes:
 
 
 def _inflate_block(block: memoryview, limit_bytes: int) -> bytes:
-    """The raw format begins with the inflated size, so nothing is allocated that is not allowed."""
+    """Decompress a raw block, checking its declared size before allocating."""
     try:
         if snappy.decompress_raw_len(block) > limit_bytes:
-            raise InvalidRecord(f"the records inflate to more than {limit_bytes} bytes")
+            raise InvalidRecord(f"decompressed records exceed the limit of {limit_bytes} bytes")
         return bytes(snappy.decompress_raw(block))
     except DecompressionError as error:
-        raise InvalidRecord(f"snappy data is damaged: {error}") from error
+        raise InvalidRecord(f"snappy data is corrupt: {error}") from error

@@ -1,7 +1,7 @@
-"""zstd frames within a bound: what a stream can inflate to at most is told by its block headers.
+"""Size-limited zstd.
 
-A block gives at most 128 KiB, a raw or run-length block exactly what its header says. Honest streams are far below any
-limit by that count and are inflated at once; a stream that could pass it is inflated into a buffer of just that size.
+Block headers bound the output: 128 KiB for a compressed block, the stated size for a raw or run-length block. A stream
+whose bound exceeds the limit is decompressed into a fixed buffer of that limit.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ _RUN_LENGTH: Final = 1
 
 
 def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
-    """Return `data` as one frame, flushed before it is ended: byte for byte what Kafka's own stream writes."""
+    """Compress `data` as one frame. Flushing before the end makes the bytes identical to Kafka's."""
     compressor = zstd.Compressor(level)
     compressor.compress(data)
     return bytes(compressor.flush()) + bytes(compressor.finish())
 
 
 def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
-    """Return what all frames in `data` hold. Raises `InvalidRecord` for damage, and above `limit_bytes`."""
+    """Decompress all frames. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
     packed = bytes(data)
     try:
         if inflated_bound(packed, limit_bytes) <= limit_bytes:
@@ -39,13 +39,13 @@ def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
         inflated_bytes = zstd.decompress_into(packed, scratch)
         return bytes(memoryview(scratch)[:inflated_bytes])
     except DecompressionError as error:
-        raise InvalidRecord(f"zstd data is damaged or inflates to more than {limit_bytes} bytes: {error}") from error
+        raise InvalidRecord(f"zstd data is corrupt or exceeds {limit_bytes} bytes decompressed: {error}") from error
 
 
 def inflated_bound(data: bytes, enough: i64) -> int:
-    """Return a size that no decoder of `data` can exceed; it stops counting above `enough`.
+    """Return an upper bound on the decompressed size of `data`.
 
-    Where the structure ends, so does the count: what follows is not inflated but refused.
+    Counting stops above `enough`, and at malformed data, which the decompressor rejects.
     """
     total: i64 = 0
     position: i64 = 0
