@@ -53,9 +53,9 @@ def test_a_topics_format_stays_what_it_was_made_with() -> None:
         ConfigChange("ottla.format", Operation.DELETE, None),
     ):
         changes = alter_incrementally(TOPIC, current, [change])
-        with pytest.raises(InvalidConfig, match="fixed"):
+        with pytest.raises(InvalidConfig, match="cannot be changed"):
             check_values(TOPIC, current, changes, BROKER)
-    with pytest.raises(InvalidConfig, match="fixed"):
+    with pytest.raises(InvalidConfig, match="cannot be changed"):
         setting(TOPIC, "ottla.format", "jafka")
     with pytest.raises(InvalidConfig, match="keys"):
         setting(TOPIC, "cleanup.policy", "compact", current)

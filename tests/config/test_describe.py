@@ -135,4 +135,4 @@ def test_a_stored_value_that_is_no_longer_allowed_is_shown_as_it_stands() -> Non
 def test_sentences_are_added_on_demand() -> None:
     entries = describe_topic(layers(), {}, ["segment.bytes"])
     assert only(entries).documentation is None
-    assert only(documented(entries, Scope.TOPIC)).documentation == "Bytes after which a new segment is begun."
+    assert only(documented(entries, Scope.TOPIC)).documentation == "Size in bytes at which a segment is rolled."

@@ -73,8 +73,8 @@ def test_what_has_no_counterpart_is_told() -> None:
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
-        ("enable.zookeeper", "true", "no ZooKeeper"),
-        ("log.cleanup.interval.mins", "often", "not a whole number"),
+        ("enable.zookeeper", "true", "ZooKeeper is not supported"),
+        ("log.cleanup.interval.mins", "often", "not an integer"),
         ("topic.partition.count.map", "t3", "list of topic:number"),
         ("topic.log.retention.hours", "t:-1", "list of topic:number"),
         ("port", "high", "not of the form"),

@@ -36,7 +36,7 @@ def test_every_setting_has_a_sentence_and_every_sentence_a_setting() -> None:
 
 def test_a_default_for_topics_takes_its_sentence_from_there() -> None:
     text = sentence(Scope.BROKER, "log.segment.bytes")
-    assert text == "Default of the topic setting `segment.bytes`: bytes after which a new segment is begun."
+    assert text == "Default of the topic setting `segment.bytes`: size in bytes at which a segment is rolled."
 
 
 def test_a_setting_that_does_nothing_says_so() -> None:

@@ -1,1 +1,1 @@
-"""Settings: Kafka's own keys as tables, and everything that is read from them."""
+"""Settings: tables of Kafka's config keys, and their parsing, validation and description."""

@@ -1,13 +1,10 @@
-"""What IncrementalAlterConfigs and AlterConfigs decide: which values a resource gets, or why it gets none.
+"""Computes and validates the config changes of IncrementalAlterConfigs and AlterConfigs.
 
-Pure: from what is set now and what is asked for to what must be recorded. A resource is changed as a whole or not at
-all. Kafka's order of checks: `check_resource`, then the operations (`alter_incrementally`, `replace_all`), then the
-name of a topic, then `check_values`, and last whether the topic exists. The caller looks that up, records the result
-and applies it.
+Kafka's order of checks is `check_resource`, the operations (`alter_incrementally` or `replace_all`), the topic name,
+`check_values`, then whether the topic exists. The caller checks the topic and stores the result atomically.
 
-Which error a refusal is differs between resources, and clients see it (behaviour of Kafka 4.4): of topics and groups
-unknown names and bad values are INVALID_CONFIG, of brokers and client metrics mostly INVALID_REQUEST. An unknown name
-is taken for a broker, and may be deleted anywhere.
+As in Kafka 4.4, unknown names and invalid values give INVALID_CONFIG for topics and groups, and mostly INVALID_REQUEST
+for brokers and client metrics. An unknown name may be set on a broker and deleted anywhere.
 """
 
 from __future__ import annotations
@@ -32,7 +29,7 @@ _NODE_ID: Final = r"[+-]?[0-9]{1,10}"
 
 
 class Operation(IntEnum):
-    """What to do with one setting (KIP-339)."""
+    """An operation on one setting (KIP-339)."""
 
     SET = 0
     DELETE = 1
@@ -41,7 +38,7 @@ class Operation(IntEnum):
 
 
 class ConfigChange(NamedTuple):
-    """One asked change. `value` is ignored for DELETE."""
+    """One requested change. `value` is ignored for DELETE."""
 
     name: str
     operation: Operation
@@ -49,17 +46,14 @@ class ConfigChange(NamedTuple):
 
 
 class Resource(NamedTuple):
-    """What is to be changed: a topic, a group, a client metrics subscription, one broker, or (no name) all brokers."""
+    """A topic, group, client metrics subscription or broker. An empty broker name means all brokers."""
 
     type: ResourceType
     name: str
 
 
 def check_resource(resource_type: int, name: str, node_id: int) -> Resource:
-    """Return the resource that is meant. Raises `InvalidRequest` for an unknown type, or a broker that is not this one.
-
-    Whether a topic's name is allowed, and whether the topic exists, the caller finds out.
-    """
+    """Parse a resource. Raises `InvalidRequest` for an unknown type or another broker; topics are not checked."""
     try:
         kind = ResourceType(resource_type)
     except ValueError:
@@ -72,11 +66,10 @@ def check_resource(resource_type: int, name: str, node_id: int) -> Resource:
 def alter_incrementally(
     resource: Resource, current: Mapping[str, str], changes: Sequence[ConfigChange]
 ) -> dict[str, str | None]:
-    """Return what must be recorded: the new value of each changed setting, None for one that goes.
+    """Return the new value of each changed setting, None for a deleted one.
 
-    Of all but brokers, values that stay the same are left out; a broker's are kept, since repeating one makes it read
-    its files again (key stores). Raises `InvalidRequest` for changes that make no sense, `InvalidConfig` where there is
-    no list to append to or subtract from.
+    Unchanged values are omitted except for brokers, where repeating a value reloads key stores. Raises `InvalidRequest`
+    for malformed changes, and `InvalidConfig` for APPEND or SUBTRACT on a non-list.
     """
     _check_names(resource, [change.name for change in changes])
     for change in changes:
@@ -91,12 +84,9 @@ def alter_incrementally(
 def replace_all(
     resource: Resource, current: Mapping[str, str], values: Sequence[tuple[str, str | None]]
 ) -> dict[str, str | None]:
-    """Return what must be recorded so that the resource has exactly `values`, as AlterConfigs asks.
-
-    Raises `InvalidRequest` for a request that makes no sense.
-    """
+    """Return the changes that leave exactly `values` set (AlterConfigs). Raises `InvalidRequest`."""
     if resource.type is ResourceType.BROKER_LOGGER:
-        raise InvalidRequest("the levels of loggers cannot be replaced as a whole")
+        raise InvalidRequest("logger levels require IncrementalAlterConfigs")
     _check_names(resource, [name for name, _ in values])
     result: dict[str, str | None] = {name: None for name in current if name != FORMAT}
     for name, value in values:
@@ -109,10 +99,7 @@ def replace_all(
 def check_values(
     resource: Resource, current: Mapping[str, str], changes: Mapping[str, str | None], broker: BrokerConfig
 ) -> None:
-    """Check the whole of what the resource would have after `changes`; `broker` are the broker's settings as of now.
-
-    Raises `InvalidConfig` or `InvalidRequest` (see above) for a value, a name or a resource's name that is not allowed.
-    """
+    """Validate the resource's complete config after `changes`. Raises `InvalidConfig` or `InvalidRequest`."""
     values = _merged(current, changes)
     if resource.type is ResourceType.BROKER:
         check_broker_changes({name: text for name, text in changes.items() if text is not None}, resource.name, broker)
@@ -121,19 +108,19 @@ def check_values(
     elif resource.type is ResourceType.TOPIC:
         validate_topic_configs(values)
         if FORMAT in changes:
-            raise InvalidConfig(f"{FORMAT}: what a topic's files are is fixed when it is made")
+            raise InvalidConfig(f"{FORMAT}: the format cannot be changed after the topic is created")
     elif resource.type is ResourceType.GROUP:
         validate_group_configs(values, broker)
     elif resource.type is ResourceType.CLIENT_METRICS:
         validate_client_metrics_configs(values)
     else:
-        raise InvalidRequest("the levels of loggers are not recorded")
+        raise InvalidRequest("logger levels are not stored in the metadata")
 
 
 def _this_broker(name: str, node_id: int) -> str:
-    """The one way to write this broker's id: Kafka takes `+1` and `01` too."""
+    """Normalize this broker's id; Kafka also accepts `+1` and `01`."""
     if re.fullmatch(_NODE_ID, name) is None:
-        raise InvalidRequest(f"a broker's id is a whole number, not {name!r}")
+        raise InvalidRequest(f"a broker id must be an integer, not {name!r}")
     if int(name) != node_id:
         raise InvalidRequest(f"{name!r} is not this broker, which is {node_id}")
     return str(node_id)
@@ -141,11 +128,11 @@ def _this_broker(name: str, node_id: int) -> str:
 
 def _check_names(resource: Resource, names: Sequence[str]) -> None:
     if len(set(names)) != len(names):
-        raise InvalidRequest(f"a setting of {resource.name!r} stands twice in the request")
+        raise InvalidRequest(f"a setting of {resource.name!r} appears twice in the request")
 
 
 def _list_setting(resource_type: ResourceType, name: str) -> Setting | None:
-    """The row of a list that can be added to and taken from: of topics and brokers, in Kafka."""
+    """Return the setting if it supports APPEND and SUBTRACT: in Kafka, lists of topics and brokers."""
     setting = None
     if resource_type is ResourceType.TOPIC:
         setting = TOPIC_SETTINGS.get(name)
@@ -162,8 +149,8 @@ def _apply(resource_type: ResourceType, change: ConfigChange, old: str | None) -
     setting = _list_setting(resource_type, change.name)
     if setting is None:
         verb = "append to" if change.operation is Operation.APPEND else "subtract from"
-        raise InvalidConfig(f"{change.name} is no list, so there is nothing to {verb}")
-    # Kafka starts from its own default where nothing is set, whatever the broker's synonyms say.
+        raise InvalidConfig(f"cannot {verb} {change.name}: it is not a list")
+    # For an unset list Kafka starts from its default, ignoring the broker's synonyms.
     text = old if old is not None else setting.format(setting.effective_default)
     parts = _parts(text or "")
     for part in _parts(change.value or ""):

@@ -1,8 +1,7 @@
-"""Which broker settings may change while the broker runs, and to what (KIP-226).
+"""Validation of dynamic broker settings (KIP-226).
 
-Every refusal is INVALID_REQUEST but one: with eligible leader replicas (KIP-966) `min.insync.replicas` has one value
-for the whole cluster, and setting it for one broker is INVALID_CONFIG. Unknown settings may be set to anything. What
-needs Java classes, or listeners to be opened and closed, is refused, though Kafka can do it.
+Errors are INVALID_REQUEST, except that a per-broker `min.insync.replicas` is INVALID_CONFIG (KIP-966). Unknown settings
+accept any value. Unlike Kafka, Ottla rejects changes to Java classes and listeners.
 """
 
 from __future__ import annotations
@@ -33,25 +32,25 @@ THREAD_COUNTS: Final = frozenset(
         "remote.log.reader.threads",
     }
 )
-"""What may at most be doubled or halved in one step."""
+"""Settings that one change may at most double or halve."""
 
 ABOVE_ZERO: Final = frozenset({"max.connections", "max.connection.creation.rate"})
-"""What a configuration file may set to 0 and a change may not: nobody could connect to change it again."""
+"""Settings that cannot be altered to 0, because no client could connect to undo it."""
 
 FOR_ONE_LISTENER: Final = ("ssl.key.password", "ssl.keystore.", "ssl.truststore.")
-"""How settings begin that name key stores, which are changed for one listener and not in general."""
+"""Prefixes of the key store settings, which can only be altered per listener."""
 
 LISTENERS: Final = frozenset({"listeners", "listener.security.protocol.map"})
-"""What stays as it is here while the broker runs."""
+"""Settings that are dynamic in Kafka but not in Ottla."""
 
 MIN_DEDUPE_BYTES: Final = 1024 * 1024
-"""For each cleaner thread; less is not enough."""
+"""The lower bound for each cleaner thread."""
 
 
 def check_broker_changes(values: Mapping[str, str], name: str, broker: BrokerConfig) -> None:
-    """Check settings that are to be set for the broker `name`, or for all where that is empty.
+    """Validate settings for the broker `name`, or for all brokers if it is empty.
 
-    `broker` are its settings as of now. Raises `InvalidRequest`, or `InvalidConfig` (see above).
+    Raises `InvalidRequest` or `InvalidConfig`.
     """
     for key in values:
         _check_scope(key, name)
@@ -74,30 +73,30 @@ def _check_scope(key: str, name: str) -> None:
     if setting.update_mode is READ_ONLY and not key.startswith(LISTENER_PREFIX):
         raise InvalidRequest(f"{key} cannot be changed while the broker runs")
     if key.startswith(FOR_ONE_LISTENER):
-        raise InvalidRequest(f"{key} is changed for one listener: {LISTENER_PREFIX}<name>.{key}")
+        raise InvalidRequest(f"{key} can only be changed per listener; use {LISTENER_PREFIX}<name>.{key}")
     if not name and setting.update_mode is PER_BROKER:
-        raise InvalidRequest(f"{key} is set for each broker, not for all")
+        raise InvalidRequest(f"{key} can only be set per broker, not cluster-wide")
 
 
 def _check_value(key: str, setting: Setting, value: Value, broker: BrokerConfig) -> None:
-    for topic_config in setting.topic_configs:  # what is handed down to topics must be allowed there
+    for topic_config in setting.topic_configs:  # a default for topics must be valid for topics
         TOPIC_SETTINGS[topic_config].check(key, value)
     if key in LISTENERS and value != broker.get(key):
-        raise ConfigError(f"{key} cannot be changed while the broker runs here")
+        raise ConfigError(f"{key} cannot be changed while the broker runs; restart it with the new value")
     if setting.type is CLASS and value != broker.get(setting.name):
-        raise ConfigError(f"{key}: Java classes cannot run here")
+        raise ConfigError(f"{key}: Ottla cannot load Java classes")
     if key == "metric.reporters" and isinstance(value, tuple) and not set(value) <= set(broker.items(key)):
-        raise ConfigError(f"{key}: Java classes cannot run here")
+        raise ConfigError(f"{key}: Ottla cannot load Java classes")
     if setting.name in ABOVE_ZERO and value == 0:
-        raise ConfigError(f"{key}: 0 would let nobody in any more")
+        raise ConfigError(f"{key}: 0 would block all connections; use at least 1")
     if key in THREAD_COUNTS and isinstance(value, int):
         now = broker.integer(key)
         if not max(now // 2, 1) <= value <= now * 2:
-            raise ConfigError(f"{key}: {value} is not between half and double of what it is now ({now})")
+            raise ConfigError(f"{key}: {value} is not between half and double the current value ({now})")
 
 
 def _check_together(changed: BrokerConfig) -> None:
-    """Check what the broker's settings would be as a whole."""
+    """Validate constraints between settings."""
     changed.check_limits()
     dedupe = "log.cleaner.dedupe.buffer.size"
     if changed.integer(dedupe) <= MIN_DEDUPE_BYTES * changed.integer("log.cleaner.threads"):

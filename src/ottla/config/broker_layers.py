@@ -1,6 +1,4 @@
-"""Where a broker's settings come from. What they are then is `current_config`'s business, and how they are told of
-`describe`'s.
-"""
+"""The sources of a broker's settings."""
 
 from __future__ import annotations
 
@@ -11,7 +9,7 @@ from ottla.config.broker_config import BrokerConfig
 
 
 class BrokerLayers(NamedTuple):
-    """What was changed at run time, for this broker and for all, over what the broker was started with."""
+    """The static configuration, and the dynamic per-broker and cluster-wide settings that override it."""
 
     broker: BrokerConfig
     for_this_broker: Mapping[str, str]

@@ -1,7 +1,4 @@
-"""Every broker setting of Kafka 4.4, and those of our own.
-
-Facts only; what each setting does stands in `documentation`, how a configuration is read in `broker_config`.
-"""
+"""The broker settings of Kafka 4.4 and Ottla. `documentation` describes them, and `broker_config` reads them."""
 
 from __future__ import annotations
 
@@ -802,7 +799,7 @@ KAFKA_BROKER_SETTINGS: Final[Mapping[str, Setting]] = table(
         Setting("unstable.feature.versions.enable", BOOLEAN, False, None, HIGH, READ_ONLY, internal=True),
     ]
 )
-"""What may stand in a `server.properties`."""
+"""Kafka's settings for `server.properties`."""
 
 DYNAMIC_ONLY_SETTINGS: Final[Mapping[str, Setting]] = table(
     [
@@ -811,7 +808,7 @@ DYNAMIC_ONLY_SETTINGS: Final[Mapping[str, Setting]] = table(
         Setting("replica.alter.log.dirs.io.max.bytes.per.second", LONG, INT64_MAX, at_least(0), MEDIUM, CLUSTER_WIDE),
     ]
 )
-"""Settings that exist only while the broker runs: throttles for moving replicas."""
+"""Replication throttles, which can only be set dynamically."""
 
 OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
     [
@@ -828,10 +825,10 @@ OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
         Setting("ottla.lite.keep.alive", BOOLEAN, False, None, LOW, READ_ONLY),
     ]
 )
-"""Settings of our own. DescribeConfigs answers them only when they are asked for by name."""
+"""Ottla's settings. DescribeConfigs returns them only when they are requested by name."""
 
 BROKER_SETTINGS: Final[Mapping[str, Setting]] = {**KAFKA_BROKER_SETTINGS, **OTTLA_SETTINGS}
-"""All that a configuration file may set."""
+"""All static broker settings."""
 
 LISTENER_PREFIX: Final = "listener.name."
 LISTENER_SETTINGS: Final = frozenset(
@@ -843,11 +840,11 @@ LISTENER_SETTINGS: Final = frozenset(
         "socket.request.max.bytes",
     }
 )
-"""What one listener may have its own value of; of all others a value for one listener does nothing."""
+"""The settings that take effect with a listener prefix."""
 
 
 def broker_setting(name: str) -> Setting | None:
-    """Return the row of a key, also in its form for one listener: `listener.name.<name>.[<mechanism>.]<setting>`."""
+    """Look up a setting, also in the form `listener.name.<name>.[<mechanism>.]<setting>`."""
     setting = BROKER_SETTINGS.get(name)
     if setting is not None or not name.startswith(LISTENER_PREFIX):
         return setting

@@ -34,11 +34,11 @@ MATCHABLE: Final = frozenset(
         "client_source_port",
     }
 )
-"""What a subscription can choose clients by."""
+"""The client attributes that a subscription can match."""
 
 
 def validate_client_metrics_configs(overrides: Mapping[str, str]) -> None:
-    """Check a subscription. Raises `InvalidConfig` for wrong forms and patterns, else `InvalidRequest`, as Kafka."""
+    """Validate a subscription. Raises `InvalidConfig` for malformed values, otherwise `InvalidRequest`."""
     for name, text in overrides.items():
         setting = CLIENT_METRICS_SETTINGS.get(name)
         if setting is None:
@@ -48,7 +48,7 @@ def validate_client_metrics_configs(overrides: Mapping[str, str]) -> None:
         except ConfigError as error:
             raise InvalidConfig(str(error)) from None
         if isinstance(value, int) and not MIN_INTERVAL_MS <= value <= MAX_INTERVAL_MS:
-            raise InvalidRequest(f"{name}: {value} lies outside [{MIN_INTERVAL_MS},...,{MAX_INTERVAL_MS}]")
+            raise InvalidRequest(f"{name}: {value} is outside the range [{MIN_INTERVAL_MS},...,{MAX_INTERVAL_MS}]")
         if name == "match" and isinstance(value, tuple):
             for pattern in value:
                 _check_pattern(pattern)
@@ -61,4 +61,4 @@ def _check_pattern(pattern: str) -> None:
     try:
         re.compile(expression)
     except re.error as error:
-        raise InvalidConfig(f"match: {expression!r} is no regular expression: {error}") from None
+        raise InvalidConfig(f"match: {expression!r} is not a valid regular expression: {error}") from None

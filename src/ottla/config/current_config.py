@@ -1,9 +1,8 @@
-"""`CurrentConfig`: a broker's settings as they are now. The one door to them for whoever runs while they change.
+"""The effective settings of a running broker (KIP-226).
 
-Lays what was changed while the broker runs, for this broker and for all, over the configuration that it was started
-with (KIP-226). Nearer layers win; where a setting has synonyms the nearest layer wins first. Who decides about changes
-and stores them is the metadata; it calls `change`. Whoever needs a setting asks `values` when it needs it, or `watch`es
-where something must be done about a change.
+Per-broker dynamic settings override cluster-wide ones, which override the static configuration. The layer takes
+precedence over the order of synonyms. The metadata controller calls `change`; other code reads `values` or uses
+`watch`.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ class CurrentConfig:
     def __init__(self, started_with: BrokerConfig) -> None:
         self.layers = BrokerLayers(started_with, {}, {})
         self.values = started_with
-        """Typed settings as of now. Not changed but replaced: ask again, or `watch`."""
+        """The current typed settings. A change replaces this object, so do not keep it."""
         self._watchers: list[Callable[[BrokerConfig], None]] = []
         self._topic_configs: dict[frozenset[tuple[str, str]], LogConfig] = {}
 
     def change(self, for_this_broker: Mapping[str, str], for_all_brokers: Mapping[str, str]) -> None:
-        """Use these changed settings, and no others, from now on."""
+        """Replace the dynamic settings and notify the watchers."""
         layers = BrokerLayers(self.layers.broker, dict(for_this_broker), dict(for_all_brokers))
         if layers == self.layers:
             return
@@ -42,12 +41,12 @@ class CurrentConfig:
             apply(self.values)
 
     def watch(self, apply: Callable[[BrokerConfig], None]) -> None:
-        """Call `apply` with the settings now and whenever they changed."""
+        """Call `apply` now and after each change."""
         self._watchers.append(apply)
         apply(self.values)
 
     def log_config(self, overrides: Mapping[str, str]) -> LogConfig:
-        """The settings of a topic that sets `overrides` for itself. Topics with the same ones share it."""
+        """Return the config of a topic with these overrides. Equal overrides share one object."""
         key = frozenset(overrides.items())
         config = self._topic_configs.get(key)
         if config is None:

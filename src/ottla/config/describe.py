@@ -1,14 +1,11 @@
-"""What DescribeConfigs answers: the settings of a resource, where each value comes from, and what stands behind it.
+"""Config entries for DescribeConfigs: values, sources and synonyms. The handler checks existence and permissions.
 
-Pure: the handler hands in what is configured and translates `ConfigEntry` into rows. Who may see what, and whether the
-resource exists, is left to the handler. Facts that surprise:
-
-* Of a topic or group every setting is answered; of a broker too; of the broker default (the empty name) only what is
-  set for the whole cluster at run time.
-* An empty list of keys asks for all, as does none; unknown keys are left out of the answer.
-* Synonyms come by source first and by nearness of name second; the first one is where the value comes from. Of weaker
-  names alone nothing is said (see `_from_name`), and of defaults of its own only a group speaks.
-* Internal settings show only where they are set; our own only when asked for by name; passwords never.
+* Topics, groups and brokers list every setting. The broker default (the empty name) lists only dynamic cluster-wide
+  settings.
+* An empty key list selects all keys, and unknown keys are omitted.
+* Synonyms are ordered by source, then by the precedence of their names; see also `_from_name`. Only groups list their
+  own defaults.
+* Internal settings appear only when set, and Ottla's only when requested by name. Passwords are never shown.
 """
 
 from __future__ import annotations
@@ -26,11 +23,11 @@ from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigType
 
 UNKNOWN_TYPE = 0
-"""The type of a key that no table knows."""
+"""The type of an unknown key."""
 
 
 class ConfigSource(IntEnum):
-    """Where a value comes from; the number is the one on the wire."""
+    """The source of a value, by wire code."""
 
     TOPIC = 1
     DYNAMIC_BROKER = 2
@@ -43,7 +40,7 @@ class ConfigSource(IntEnum):
 
 
 class ConfigSynonym(NamedTuple):
-    """A value that stands behind another one."""
+    """One candidate for a setting's value."""
 
     name: str
     value: str | None
@@ -66,16 +63,16 @@ class ConfigEntry(NamedTuple):
 def describe_topic(
     layers: BrokerLayers, overrides: Mapping[str, str], keys: Collection[str] | None = None
 ) -> list[ConfigEntry]:
-    """Describe a topic that sets `overrides` for itself."""
+    """Describe a topic with these overrides."""
     return _describe_scope(TOPIC_SETTINGS, ConfigSource.TOPIC, layers, overrides, keys)
 
 
 def describe_new_topic(layers: BrokerLayers, overrides: Mapping[str, str]) -> list[ConfigEntry]:
-    """Describe a topic as CreateTopics answers: a value that comes from a weaker name has that one's source."""
+    """Describe a topic for CreateTopics, which reports the source of even a lower-precedence synonym."""
     entries: list[ConfigEntry] = []
     for entry in describe_topic(layers, overrides):
-        behind = next(_broker_synonyms(TOPIC_SETTINGS[entry.name].synonyms, layers), None)
-        source = entry.source if behind is None or entry.source is not ConfigSource.DEFAULT else behind.source
+        inherited = next(_broker_synonyms(TOPIC_SETTINGS[entry.name].synonyms, layers), None)
+        source = entry.source if inherited is None or entry.source is not ConfigSource.DEFAULT else inherited.source
         entries.append(entry._replace(source=source))
     return entries
 
@@ -95,7 +92,7 @@ def describe_client_metrics(
 
 
 def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[ConfigEntry]:
-    """Describe this broker: every setting, and keys without a meaning that were set (without showing their values)."""
+    """Describe every broker setting, and any unknown keys that are set, without their values."""
     entries: list[ConfigEntry] = []
     for name, setting in BROKER_SETTINGS.items():
         if keys and name not in keys:
@@ -114,7 +111,7 @@ def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -
 
 
 def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None = None) -> list[ConfigEntry]:
-    """Describe what is set for all brokers at run time, nothing else."""
+    """Describe the dynamic cluster-wide settings."""
     entries: list[ConfigEntry] = []
     for name, text in layers.for_all_brokers.items():
         if keys and name not in keys:
@@ -127,8 +124,8 @@ def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None =
 
 
 def documented(entries: Iterable[ConfigEntry], scope: Scope) -> list[ConfigEntry]:
-    """Add to each entry the sentence that says what the setting does."""
-    from ottla.config.documentation import sentence  # hundreds of texts that hardly any process needs
+    """Add each setting's documentation."""
+    from ottla.config.documentation import sentence  # large, and rarely needed
 
     return [entry._replace(documentation=sentence(scope, entry.name)) for entry in entries]
 
@@ -147,11 +144,11 @@ def _describe_scope(
         synonyms: list[ConfigSynonym] = []
         if name in overrides:
             synonyms.append(ConfigSynonym(name, _shown(setting, overrides[name]), source))
-        behind = list(_broker_synonyms(setting.synonyms, layers))
-        synonyms += _from_name(setting.synonyms[0].name, behind) if behind else []
-        if not behind and source is ConfigSource.GROUP:
+        inherited = list(_broker_synonyms(setting.synonyms, layers))
+        synonyms += _from_name(setting.synonyms[0].name, inherited) if inherited else []
+        if not inherited and source is ConfigSource.GROUP:
             synonyms += _own_default(setting)
-        value = synonyms[0].value if name in overrides else _in_unit(setting, behind)
+        value = synonyms[0].value if name in overrides else _in_unit(setting, inherited)
         entries.append(
             ConfigEntry(
                 name,
@@ -167,10 +164,10 @@ def _describe_scope(
 
 
 def _from_name(name: str, synonyms: Sequence[ConfigSynonym]) -> Sequence[ConfigSynonym]:
-    """Drop what stands before the first mention of a name, everything where there is none.
+    """Return the synonyms from the first one called `name`, or none if it is absent.
 
-    That belongs to a stronger synonym, which is described by itself; so a topic whose retention comes from
-    `log.retention.hours` shows no synonyms while `log.retention.ms` is not set, and the default as its source.
+    As in Kafka, a topic that inherits `log.retention.hours` while `log.retention.ms` is unset therefore shows no
+    synonyms, and DEFAULT as its source.
     """
     start = next((index for index, synonym in enumerate(synonyms) if synonym.name == name), len(synonyms))
     return synonyms[start:]
@@ -182,9 +179,9 @@ def _own_default(setting: Setting) -> list[ConfigSynonym]:
 
 
 def _broker_synonyms(synonyms: Sequence[Synonym], layers: BrokerLayers) -> Iterator[ConfigSynonym]:
-    """Yield what is set under these names: by source first, by nearness of name second, defaults last.
+    """Yield the values of these names by source, then by name precedence, with defaults last.
 
-    A default of ours where Kafka has none shows only where nothing is set.
+    An Ottla default for a setting that Kafka requires appears only if nothing is set.
     """
     sources = (
         (layers.for_this_broker, ConfigSource.DYNAMIC_BROKER),
@@ -200,7 +197,7 @@ def _broker_synonyms(synonyms: Sequence[Synonym], layers: BrokerLayers) -> Itera
                 yield ConfigSynonym(name, _shown(setting, texts[name]), source)
     for name, _ in synonyms:
         setting = BROKER_SETTINGS.get(name)
-        if setting is None or (is_set and setting.default is REQUIRED):  # one listener's own setting has no default
+        if setting is None or (is_set and setting.default is REQUIRED):  # per-listener settings have no default
             continue
         value = setting.format(setting.effective_default)
         if value is not None:
@@ -214,11 +211,11 @@ def _shown(setting: Setting, text: str) -> str | None:
     return text if value is None else setting.format(value)
 
 
-def _in_unit(setting: Setting, behind: Sequence[ConfigSynonym]) -> str | None:
-    """The value that a resource inherits: the nearest synonym's, in the resource's own unit and type."""
-    if not behind:
+def _in_unit(setting: Setting, inherited: Sequence[ConfigSynonym]) -> str | None:
+    """Return the inherited value: the first synonym's, converted to the setting's unit and type."""
+    if not inherited:
         return setting.format(setting.effective_default)
-    nearest = behind[0]
+    nearest = inherited[0]
     if nearest.value is None:
         return None
     synonym = next(synonym for synonym in setting.synonyms if synonym.name == nearest.name)
@@ -239,7 +236,7 @@ def _broker_entry(setting: Setting, layers: BrokerLayers) -> ConfigEntry:
 
 
 def _listener_entry(name: str, general: Setting, layers: BrokerLayers) -> ConfigEntry:
-    """An entry for one listener's own setting, behind which the general one stands. Shown as read-only, as in Kafka."""
+    """Describe a per-listener setting, with the general one as synonym. It is shown read-only, as in Kafka."""
     synonyms = list(_broker_synonyms((Synonym(name), *(general.synonyms or (Synonym(general.name),))), layers))
     first = synonyms[0]
     return _entry(name, general, first.value, first.source, synonyms)._replace(read_only=True)
@@ -250,7 +247,7 @@ def _set_names(layers: BrokerLayers) -> dict[str, None]:
 
 
 def _dynamic_only_entry(name: str, layers: BrokerLayers) -> ConfigEntry:
-    """An entry for a key that the file cannot set, or that nothing knows (whose value might be a secret)."""
+    """Describe a dynamic-only key, or an unknown one, whose value is hidden in case it is a secret."""
     setting = DYNAMIC_ONLY_SETTINGS.get(name)
     sources = (
         (layers.for_this_broker, ConfigSource.DYNAMIC_BROKER),

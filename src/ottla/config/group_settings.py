@@ -1,7 +1,4 @@
-"""Every group setting of Kafka 4.4 (KIP-848, KIP-932, KIP-1071).
-
-`synonyms` name the broker setting that holds where a group sets nothing.
-"""
+"""The group settings of Kafka 4.4 (KIP-848, KIP-932, KIP-1071). `synonyms` name the broker's defaults."""
 
 from __future__ import annotations
 
@@ -210,7 +207,7 @@ GROUP_SETTINGS: Final[Mapping[str, Setting]] = table(
         ),
     ]
 )
-"""What a consumer, share or streams group may set for itself."""
+"""The settings of consumer, share and streams groups."""
 
 
 class Bounds(NamedTuple):
@@ -244,11 +241,11 @@ BOUNDS: Final[Mapping[str, Bounds]] = {
     "streams.num.warmup.replicas": Bounds(None, "group.streams.max.warmup.replicas"),
     "streams.task.offset.interval.ms": Bounds("group.streams.min.task.offset.interval.ms", None),
 }
-"""How far a group may go, by the broker's leave."""
+"""The broker's limits on each group setting."""
 
 
 class BrokerValues(Protocol):
-    """What a broker's settings are (`BrokerConfig`)."""
+    """The part of `BrokerConfig` that validation reads."""
 
     def integer(self, name: str) -> int: ...
 
@@ -256,7 +253,7 @@ class BrokerValues(Protocol):
 
 
 def within_bounds(name: str, value: int, broker_value: Callable[[str], int]) -> int:
-    """Return what counts of a group's own value: the nearest that the broker allows. Its bounds may have changed."""
+    """Clamp a group's value to the broker's bounds, which may have changed since it was set."""
     bounds = BOUNDS.get(name, Bounds(None, None))
     if bounds.least is not None:
         value = max(value, broker_value(bounds.least))
@@ -264,10 +261,7 @@ def within_bounds(name: str, value: int, broker_value: Callable[[str], int]) -> 
 
 
 def validate_group_configs(overrides: Mapping[str, str], broker: BrokerValues) -> None:
-    """Check what a group would set for itself on a broker. Raises `InvalidConfig` naming the setting.
-
-    What is out of the broker's bounds is refused in Kafka's words, which its tools show.
-    """
+    """Validate a group's overrides. Raises `InvalidConfig`, with Kafka's message for a value out of bounds."""
     values: dict[str, Value] = {}
     for name, text in overrides.items():
         setting = GROUP_SETTINGS.get(name)
@@ -302,14 +296,14 @@ def _check_bounds(name: str, value: Value, broker_value: Callable[[str], int]) -
 
 
 def _check_tags(text: str) -> None:
-    """Other lists may name something twice."""
+    """Reject duplicate tags, although other lists allow duplicates."""
     tags = [tag.strip(JAVA_BLANKS) for tag in text.split(",")]
     if len(set(tags)) != len(tags):
         raise InvalidConfig(f"{RACK_AWARE_TAGS} names a tag twice")
 
 
 def _check_session(kind: str, values: Mapping[str, Value], broker_value: Callable[[str], int]) -> None:
-    """A member that beats once per session would be expelled by the first delay."""
+    """Require a heartbeat interval below the session timeout."""
     beat, session = f"{kind}.heartbeat.interval.ms", f"{kind}.session.timeout.ms"
     if beat not in values and session not in values:
         return

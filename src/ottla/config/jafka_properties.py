@@ -1,8 +1,4 @@
-"""A Jafka `server.properties` as settings of ours, so that `ottla serve` takes it as it is.
-
-Such a file is known by `brokerid`, which Jafka requires and Kafka never had. What needs ZooKeeper is refused, what has
-no counterpart is told in a warning.
-"""
+"""Translates a Jafka `server.properties`, recognized by its `brokerid` key, into Ottla's settings."""
 
 from __future__ import annotations
 
@@ -30,7 +26,7 @@ _RENAMED: Final[Mapping[str, tuple[str, Callable[[str], str]]]] = {
     "log.file.size": ("ottla.jafka.file.size", _same),
     "log.flush.interval": ("ottla.jafka.flush.messages", _same),
     "log.default.flush.scheduler.interval.ms": ("ottla.jafka.flush.ms", _same),
-    "log.default.flush.interval.ms": ("ottla.jafka.flush.ms", _same),  # behind the one that it overrides
+    "log.default.flush.interval.ms": ("ottla.jafka.flush.ms", _same),  # overrides the previous entry
     "topic.flush.intervals.ms": ("ottla.jafka.flush.intervals", _same),
     "topic.log.retention.hours": ("ottla.jafka.retention.hours", _same),
     "log.retention.size": ("log.retention.bytes", _same),
@@ -41,8 +37,8 @@ _RENAMED: Final[Mapping[str, tuple[str, Callable[[str], str]]]] = {
     "socket.receive.buffer": ("socket.receive.buffer.bytes", _same),
     "password": ("ottla.jafka.password", _same),
 }
-_PLACES: Final = ("port", "http.port")
-_WITHOUT_MEANING: Final = frozenset(
+_PORTS: Final = ("port", "http.port")
+_IGNORED: Final = frozenset(
     {
         "enable.zookeeper",
         "zk.connect",
@@ -55,29 +51,29 @@ _WITHOUT_MEANING: Final = frozenset(
         "monitoring.period.secs",
     }
 )
-"""What only steers ZooKeeper, threads and reports."""
+"""Settings for ZooKeeper, threads and monitoring."""
 
 
 def is_jafka(properties: Mapping[str, str]) -> bool:
-    """Say whether these are Jafka's properties."""
+    """Return whether these are Jafka's properties."""
     return JAFKA_KEY in properties
 
 
 def from_jafka(properties: Mapping[str, str]) -> dict[str, str]:
-    """Return Jafka's properties by our names; what is none of Jafka's stays as it is. Raises `ConfigError`."""
+    """Rename Jafka's keys and keep all others. Raises `ConfigError`."""
     if properties.get("enable.zookeeper", "false").strip().lower() == "true":
-        raise ConfigError("enable.zookeeper: there is no ZooKeeper here; clients must name the broker themselves")
+        raise ConfigError("enable.zookeeper: ZooKeeper is not supported; give clients the broker's address")
     ours = {
         name: text
         for name, text in properties.items()
-        if name not in _RENAMED and name not in _PLACES and name not in _WITHOUT_MEANING
+        if name not in _RENAMED and name not in _PORTS and name not in _IGNORED
     }
     for name, (our_name, convert) in _RENAMED.items():
         if name in properties:
             try:
                 ours[our_name] = convert(properties[name].strip())
             except ValueError:
-                raise ConfigError(f"{name}: {properties[name]!r} is not a whole number") from None
+                raise ConfigError(f"{name}: {properties[name]!r} is not an integer") from None
     ours.setdefault("listeners", _listeners(properties))
     return ours
 

@@ -1,9 +1,4 @@
-"""The settings of one topic's logs, typed.
-
-One field per topic setting, named after its key; the defaults are Kafka's. Decides nothing: where each value
-comes from (topic override, dynamic or static broker setting, default) is `LogConfig.resolve`'s one loop over the table
-in `topic_settings`.
-"""
+"""The typed config of a topic's logs: one field per topic setting, with Kafka's defaults."""
 
 from __future__ import annotations
 
@@ -21,7 +16,7 @@ TIMESTAMP_TYPES: Final = {"CreateTime": TimestampType.CREATE_TIME, "LogAppendTim
 
 
 class LogConfig(NamedTuple):
-    """What holds for every partition of a topic: sizes in bytes, times in milliseconds."""
+    """The settings of every partition of a topic. Sizes are in bytes and times in milliseconds."""
 
     cleanup_policy: frozenset[str] = frozenset({"delete"})
     compression_gzip_level: int = -1
@@ -65,20 +60,19 @@ class LogConfig(NamedTuple):
 
     @property
     def is_jafka(self) -> bool:
-        """True where the topic's files are Jafka's, which was decided when it was made."""
+        """Whether the topic is stored in Jafka's format."""
         return self.ottla_format == JAFKA_FORMAT
 
     @property
     def is_compacted(self) -> bool:
-        """True where of records with the same key only the last must stay."""
+        """Whether the cleanup policy includes compaction."""
         return "compact" in self.cleanup_policy
 
     @classmethod
     def resolve(cls, broker: BrokerConfig, dynamic: Mapping[str, str], overrides: Mapping[str, str]) -> LogConfig:
-        """Return the settings of a topic: its overrides, else the broker's, else the defaults.
+        """Resolve a topic's config from its overrides, the `dynamic` and static broker settings, then defaults.
 
-        `dynamic` are broker settings changed at run time, one broker's over the cluster's; they come before those of
-        the configuration file. A stored text that is not allowed (any more) counts as not set.
+        A stored value that is no longer valid counts as unset.
         """
         values: dict[str, Any] = {}
         for setting in TOPIC_SETTINGS.values():
@@ -106,7 +100,7 @@ def _inherited(setting: Setting, broker: BrokerConfig, dynamic: Mapping[str, str
 
 
 def _allowed(setting: Setting, value: Value) -> Value:
-    """The value if a topic may have it. Only settings in the topic's own unit are dynamic, so none is converted."""
+    """Return the value if it is valid for a topic. Dynamic settings already use the topic's unit."""
     try:
         return None if value is None else setting.check(setting.name, value)
     except ConfigError:

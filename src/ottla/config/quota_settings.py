@@ -17,11 +17,11 @@ USER_AND_CLIENT_QUOTAS: Final[Mapping[str, Setting]] = table(
         Setting("request_percentage", DOUBLE, 2147483647.0, None, MEDIUM),
     ]
 )
-"""What may be limited for a user, a client id, or both."""
+"""The quotas of a user, a client id, or both."""
 
 IP_QUOTAS: Final[Mapping[str, Setting]] = table(
     [
         Setting("connection_creation_rate", INT, INT32_MAX, at_least(0), MEDIUM),
     ]
 )
-"""What may be limited for an address."""
+"""The quotas of an IP address."""

@@ -1,7 +1,4 @@
-"""The reference pages: `docs/reference/settings.md` and `docs/reference/errors.md`, made from the tables.
-
-`python -m ottla.config.reference docs/reference` writes both; a test holds the pages in the tree to what this makes.
-"""
+"""Generates `docs/reference/settings.md` and `docs/reference/errors.md` for `make docs`."""
 
 from __future__ import annotations
 
@@ -23,43 +20,43 @@ from ottla.errors import ERRORS
 SETTINGS_HEAD: Final = """\
 # Settings
 
-This page is made from the tables in `src/ottla/config/` by `python -m ottla.config.reference docs/reference`.
+This page is generated from the tables in `src/ottla/config/` by `python -m ottla.config.reference docs/reference`.
 
-Names, types, defaults and allowed values are Apache Kafka 4.4's. A setting that does nothing here says so: *No effect*,
-and why. Times and sizes are in the unit that the name ends in.
+Names, types, defaults and allowed values are Apache Kafka 4.4's. Settings that Ottla ignores are marked *No effect*,
+with the reason. Times and sizes are in the unit that the name ends in.
 """
 
 ERRORS_HEAD: Final = """\
 # Errors
 
-This page is made from the classes in `src/ottla/errors.py` by `python -m ottla.config.reference docs/reference`.
+This page is generated from the classes in `src/ottla/errors.py` by `python -m ottla.config.reference docs/reference`.
 
-The errors of Kafka's protocol. *Again* means that the same request may succeed later.
+The errors of Kafka's protocol. After a retriable error, the same request may succeed later.
 
-| code | name | again | what it means |
+| Code | Name | Retriable | Meaning |
 |--:|---|---|---|
 """
 
 SECTIONS: Final[tuple[tuple[str, str, Scope, Mapping[str, Setting]], ...]] = (
-    ("Settings of our own", "In the configuration file, beside Kafka's.", Scope.BROKER, OTTLA_SETTINGS),
+    ("Ottla's settings", "Set like other broker settings.", Scope.BROKER, OTTLA_SETTINGS),
     (
         "Broker",
-        "In the configuration file, by `-o name=value`, and, where *changed* says so, while the broker runs.",
+        "Set in the configuration file or with `-o name=value`. *Dynamic* settings can also change at run time.",
         Scope.BROKER,
         KAFKA_BROKER_SETTINGS,
     ),
-    ("Broker, only while it runs", "By IncrementalAlterConfigs.", Scope.BROKER, DYNAMIC_ONLY_SETTINGS),
+    ("Broker, dynamic only", "Set with IncrementalAlterConfigs.", Scope.BROKER, DYNAMIC_ONLY_SETTINGS),
     (
         "Topic",
-        "At creation and afterwards; *else* is where the value comes from otherwise.",
+        "Set at creation or later. *Falls back to* names the broker settings that supply the default.",
         Scope.TOPIC,
         KAFKA_TOPIC_SETTINGS,
     ),
-    ("Topic, of our own", "At creation, and fixed from then on.", Scope.TOPIC, OTTLA_TOPIC_SETTINGS),
-    ("Group", "By IncrementalAlterConfigs of a group.", Scope.GROUP, GROUP_SETTINGS),
-    ("Client metrics", "Of a subscription (KIP-714).", Scope.CLIENT_METRICS, CLIENT_METRICS_SETTINGS),
-    ("Quotas of users and client ids", "By AlterClientQuotas.", Scope.QUOTA, USER_AND_CLIENT_QUOTAS),
-    ("Quotas of addresses", "By AlterClientQuotas.", Scope.QUOTA, IP_QUOTAS),
+    ("Topic, Ottla only", "Set at creation only.", Scope.TOPIC, OTTLA_TOPIC_SETTINGS),
+    ("Group", "Set with IncrementalAlterConfigs on a group.", Scope.GROUP, GROUP_SETTINGS),
+    ("Client metrics", "Set on a subscription (KIP-714).", Scope.CLIENT_METRICS, CLIENT_METRICS_SETTINGS),
+    ("User and client quotas", "Set with AlterClientQuotas.", Scope.QUOTA, USER_AND_CLIENT_QUOTAS),
+    ("IP quotas", "Set with AlterClientQuotas.", Scope.QUOTA, IP_QUOTAS),
 )
 
 
@@ -85,7 +82,7 @@ def _setting_lines(scope: Scope, table: Mapping[str, Setting]) -> Iterator[str]:
 
 
 def facts(setting: Setting) -> Iterator[str]:
-    """Yield what the table says of a setting, each fact in a few words of Markdown, the type first."""
+    """Yield a setting's type, range, default and other attributes as Markdown fragments."""
     yield setting.type.name.lower()
     if setting.validator is not None and str(setting.validator):
         yield f"`{setting.validator}`"
@@ -93,10 +90,10 @@ def facts(setting: Setting) -> Iterator[str]:
     if setting.ottla_default is not Default.KAFKA:
         yield f"Kafka's {'none' if isinstance(setting.default, Default) else _shown(setting, setting.default)}"
     if setting.update_mode is not None and setting.update_mode.value != "read-only":
-        yield f"changed {setting.update_mode.value}"
+        yield f"dynamic {setting.update_mode.value}"
     others = [synonym.name for synonym in setting.synonyms if synonym.name != setting.name or not setting.update_mode]
     if others:
-        yield "else " + ", ".join(f"`{name}`" for name in others)
+        yield "falls back to " + ", ".join(f"`{name}`" for name in others)
     if setting.internal:
         yield "internal"
 
@@ -107,7 +104,7 @@ def _shown(setting: Setting, value: Value) -> str:
 
 
 def write_pages(directory: Path) -> None:
-    """Write both pages, where they are not up to date."""
+    """Write both pages."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "settings.md").write_text(settings_page(), encoding="utf-8")
     (directory / "errors.md").write_text(errors_page(), encoding="utf-8")

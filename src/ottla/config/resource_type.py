@@ -1,4 +1,4 @@
-"""What has settings of its own. Which of them it has, and how they change, is `alter`'s business."""
+"""The types of config resources."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class ResourceType(IntEnum):
-    """Kinds of resources that have settings; the number is the one on the wire."""
+    """A config resource type, by wire code."""
 
     TOPIC = 2
     BROKER = 4

@@ -1,9 +1,7 @@
-"""One row of a settings table: the name, the type and everything else that is true of one setting.
+"""The definition of a setting, shared by parsing, validation, DescribeConfigs and the reference pages.
 
-The tables (`broker_settings`, `topic_settings`, ...) are made of `Setting`; parsing, validation, DescribeConfigs,
-altering and the reference pages all read them, so that nothing about a setting is said twice. Names, types, defaults,
-validators, importance and update modes are Kafka's. Sentences for people stand in `documentation`, which only those who
-print them import.
+Names, types, defaults, validators, importance and update modes are Kafka's. Descriptions are in `documentation`, which
+is imported only when needed.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ PASSWORD: Final = ConfigType.PASSWORD
 
 
 class Scope(Enum):
-    """What a table's settings belong to."""
+    """The kind of resource that a settings table applies to."""
 
     BROKER = "broker"
     TOPIC = "topic"
@@ -37,7 +35,7 @@ class Scope(Enum):
 
 
 class Importance(Enum):
-    """How much a setting matters, in Kafka's judgement."""
+    """Kafka's importance rating of a setting."""
 
     HIGH = "high"
     MEDIUM = "medium"
@@ -45,7 +43,7 @@ class Importance(Enum):
 
 
 class UpdateMode(Enum):
-    """Whether a broker setting may be changed while the broker runs, and for whom (KIP-226)."""
+    """Whether a broker setting is dynamic, and at which level (KIP-226)."""
 
     READ_ONLY = "read-only"
     PER_BROKER = "per-broker"
@@ -61,7 +59,7 @@ CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 
 class Default(Enum):
-    """What stands in place of a default value."""
+    """Placeholders for a default value."""
 
     REQUIRED = "required"
     """Kafka has no default: its configuration must name the setting."""
@@ -73,7 +71,7 @@ REQUIRED: Final = Default.REQUIRED
 
 
 class Synonym(NamedTuple):
-    """Another setting that gives the value where the nearer ones are not set; `factor` turns its unit into ours."""
+    """A fallback setting. `factor` converts its unit into that of the setting that refers to it."""
 
     name: str
     factor: int = 1
@@ -86,8 +84,8 @@ class Synonym(NamedTuple):
 class Setting:
     """A setting of one scope.
 
-    `synonyms` are in order of precedence; those of a broker setting include its own name, where it has any.
-    `ottla_default` is set where our default differs from Kafka's; the reason stands in the setting's documentation.
+    `synonyms` are in order of precedence and, for a broker setting, include its own name. `ottla_default` is set if
+    Ottla's default differs from Kafka's.
     """
 
     __slots__ = (
@@ -135,19 +133,18 @@ class Setting:
 
     @property
     def effective_default(self) -> Value:
-        """The value when nobody has set one: ours where it differs, else Kafka's."""
+        """Ottla's default value."""
         value = self.default if self.ottla_default is Default.KAFKA else self.ottla_default
         return None if isinstance(value, Default) else value
 
     def parse(self, text: str) -> Value:
-        """Return the typed value of a text. Raises `ConfigError` when it has the wrong form or is not allowed."""
+        """Parse and validate a value. Raises `ConfigError`."""
         return self.check(self.name, parse_value(self.name, self.type, text))
 
     def parse_stored(self, text: str) -> Value:
-        """Return the value of a text that was stored earlier, None where it is no longer allowed.
+        """Parse a stored value, or return None if it is no longer valid.
 
-        What was taken by an older version may be refused by this one (KIP-1030 raised several lower limits), and must
-        not keep a broker from starting.
+        A value accepted by an older version must not fail startup; KIP-1030 raised several minimums.
         """
         try:
             return self.parse(text)
@@ -155,7 +152,7 @@ class Setting:
             return None
 
     def check(self, name: str, value: Value) -> Value:
-        """Return the value to use if it is allowed. Raises `ConfigError` that blames `name`, a synonym perhaps."""
+        """Validate a value. The `ConfigError` mentions `name`, which may be a synonym."""
         return value if self.validator is None else self.validator.check(name, value)
 
     def format(self, value: Value) -> str | None:
@@ -164,9 +161,9 @@ class Setting:
 
 
 def table(settings: Iterable[Setting]) -> Mapping[str, Setting]:
-    """Key rows by name, in their order. Raises `ValueError` when a name stands twice."""
+    """Index settings by name, in order. Raises `ValueError` for a duplicate."""
     rows = list(settings)
     by_name = {row.name: row for row in rows}
     if len(by_name) != len(rows):
-        raise ValueError("a setting stands twice in its table")
+        raise ValueError("a setting appears twice in its table")
     return by_name

@@ -1,7 +1,4 @@
-"""Every topic setting of Kafka 4.4, and ours.
-
-`synonyms` are the broker settings that hold where a topic sets nothing, nearest first.
-"""
+"""The topic settings of Kafka 4.4 and Ottla. `synonyms` name the broker's defaults, in order of precedence."""
 
 from __future__ import annotations
 
@@ -198,22 +195,21 @@ KAFKA_TOPIC_SETTINGS: Final[Mapping[str, Setting]] = table(
         ),
     ]
 )
-"""What a topic may set for itself in Kafka."""
+"""Kafka's topic settings."""
 
 OTTLA_TOPIC_SETTINGS: Final = table(
     [Setting(FORMAT, STRING, KAFKA_FORMAT, one_of(KAFKA_FORMAT, JAFKA_FORMAT), MEDIUM, internal=True)]
 )
-"""Settings of our own. They show only where they are set."""
+"""Ottla's topic settings, which are described only when set."""
 
 TOPIC_SETTINGS: Final[Mapping[str, Setting]] = {**KAFKA_TOPIC_SETTINGS, **OTTLA_TOPIC_SETTINGS}
-"""What a topic may set for itself."""
+"""All topic settings."""
 
 
 def validate_topic_configs(overrides: Mapping[str, str | None]) -> None:
-    """Check what a topic wants to set for itself. Raises `InvalidConfig` naming the setting.
+    """Validate a topic's overrides.
 
-    An unknown name, a missing value, a wrong form or a forbidden value is refused; so is tiered storage, which needs a
-    broker that has it (KIP-405).
+    Raises `InvalidConfig` for an unknown name, a missing or invalid value, or tiered storage (KIP-405).
     """
     values: dict[str, Value] = {}
     for name, text in overrides.items():

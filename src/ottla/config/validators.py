@@ -1,8 +1,6 @@
-"""Which values a setting may have: small objects that check a typed value and print as Kafka prints its own.
+"""Validators for setting values. They print like Kafka's, such as `[0,...]`, for errors and the reference.
 
-They are plain classes: making dataclasses would cost more than all tables together, at every start.
-
-The printed form (`[0,...]`, `[compact, delete]`, `non-empty string`) is what reference pages and error messages show.
+They are plain classes because dataclasses would add more startup time than all the settings tables.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ class Validator(Protocol):
     """A rule for one setting's values."""
 
     def check(self, name: str, value: Value) -> Value:
-        """Return the value to use, mostly the same one. Raises `ConfigError` naming the setting and the rule."""
+        """Return the normalized value. Raises `ConfigError` naming the setting and the rule."""
 
     def __str__(self) -> str:
         """The rule as Kafka prints it."""
@@ -27,19 +25,19 @@ class Validator(Protocol):
 def _number(name: str, value: Value) -> float:
     if isinstance(value, int | float):
         return value
-    raise ConfigError(f"{name}: a number is needed")
+    raise ConfigError(f"{name}: expected a number")
 
 
 def _text(name: str, value: Value) -> str:
     if isinstance(value, str):
         return value
-    raise ConfigError(f"{name}: a text is needed")
+    raise ConfigError(f"{name}: expected a string")
 
 
 def _items(name: str, value: Value) -> tuple[str, ...]:
     if isinstance(value, tuple):
         return value
-    raise ConfigError(f"{name}: a list is needed")
+    raise ConfigError(f"{name}: expected a list")
 
 
 class Range:
@@ -53,10 +51,10 @@ class Range:
 
     def check(self, name: str, value: Value) -> Value:
         number = _number(name, value)
-        # NaN is below and above nothing, so ask for the good case.
+        # Test for the valid case, so that NaN fails.
         if number >= self.lowest and (self.highest is None or number <= self.highest):
             return value
-        raise ConfigError(f"{name}: {value} lies outside {self}")
+        raise ConfigError(f"{name}: {value} is outside the range {self}")
 
     def __str__(self) -> str:
         return f"[{self.lowest},...]" if self.highest is None else f"[{self.lowest},...,{self.highest}]"
@@ -75,14 +73,14 @@ class RangeOr:
     def check(self, name: str, value: Value) -> Value:
         if value == self.special or self.lowest <= _number(name, value) <= self.highest:
             return value
-        raise ConfigError(f"{name}: {value} lies outside {self}")
+        raise ConfigError(f"{name}: {value} is outside the range {self}")
 
     def __str__(self) -> str:
         return f"[{self.lowest},...,{self.highest}] or {self.special}"
 
 
 class OneOf:
-    """One of the listed texts, as written."""
+    """One of the listed strings, case-sensitive."""
 
     __slots__ = ("choices",)
 
@@ -92,14 +90,14 @@ class OneOf:
     def check(self, name: str, value: Value) -> Value:
         if value in self.choices:
             return value
-        raise ConfigError(f"{name}: {value!r} is none of {self}")
+        raise ConfigError(f"{name}: {value!r} is not one of {self}")
 
     def __str__(self) -> str:
         return f"[{', '.join(self.choices)}]"
 
 
 class OneOfIgnoringCase:
-    """One of the listed texts in any case."""
+    """One of the listed strings, case-insensitive."""
 
     __slots__ = ("choices",)
 
@@ -110,14 +108,14 @@ class OneOfIgnoringCase:
         wanted = _text(name, value).lower()
         if any(choice.lower() == wanted for choice in self.choices):
             return value
-        raise ConfigError(f"{name}: {value!r} is none of {self}")
+        raise ConfigError(f"{name}: {value!r} is not one of {self}")
 
     def __str__(self) -> str:
         return f"(case insensitive) [{', '.join(self.choices)}]"
 
 
 class ListOf:
-    """A list; repeated items count once. `choices` None takes any item that is not empty."""
+    """A deduplicated list. Without `choices`, any non-empty item is valid."""
 
     __slots__ = ("choices", "may_be_empty")
 
@@ -133,7 +131,7 @@ class ListOf:
             if not item:
                 raise ConfigError(f"{name}: the list has an empty item")
             if self.choices is not None and item not in self.choices:
-                raise ConfigError(f"{name}: {item!r} is none of {self}")
+                raise ConfigError(f"{name}: {item!r} is not one of {self}")
         return tuple(dict.fromkeys(items))
 
     def __str__(self) -> str:
@@ -141,7 +139,7 @@ class ListOf:
 
 
 class Text:
-    """A text that is not null; with `non_empty` at least one character long."""
+    """A non-null and optionally non-empty string."""
 
     __slots__ = ("non_empty",)
 
@@ -164,7 +162,7 @@ def _pattern(expression: str) -> re.Pattern[str]:
 
 
 class Items:
-    """A list whose every item matches `expression`; Kafka prints `form`; `whole` is an item that may stand alone."""
+    """A list whose items match `expression`, or the single item `whole`. It prints as `form`."""
 
     __slots__ = ("expression", "form", "whole")
 
@@ -197,7 +195,7 @@ class OneOfOr:
         text = _text(name, value)
         if text in self.choices or _pattern(self.expression).fullmatch(text):
             return value
-        raise ConfigError(f"{name}: {value!r} is none of {self}")
+        raise ConfigError(f"{name}: {value!r} is not one of {self}")
 
     def __str__(self) -> str:
         return f"[{', '.join((*self.choices, self.form))}]"

@@ -1,7 +1,6 @@
-"""The types that settings have, and the way from text to value and back.
+"""Setting types, parsed and formatted as by Kafka's `ConfigDef`.
 
-The rules are Kafka's (its `ConfigDef`): surrounding blanks do not count, numbers are decimal and fit their width, lists
-are split at commas, an empty text is the empty list. Which values are allowed is left to `validators`.
+Surrounding whitespace is ignored, numbers are decimal and must fit their type, and lists are split at commas.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ INT64_MAX: Final = 2**63 - 1
 FLOAT64_MAX: Final = 1.7976931348623157e308
 
 JAVA_BLANKS: Final = "".join(map(chr, range(0x21)))
-"""What Java's `String.trim` takes away: everything up to the space."""
+"""The characters that Java's `String.trim` removes."""
 
 
 class ConfigError(ValueError):
-    """A setting that cannot be used. The message is one line for the person who wrote it, and names the setting."""
+    """An invalid setting. The message is one line that names it."""
 
 
 class ConfigType(IntEnum):
-    """A setting's type; the number is the one that DescribeConfigs answers."""
+    """A setting's type, by wire code."""
 
     BOOLEAN = 1
     STRING = 2
@@ -43,7 +42,7 @@ INTEGER_BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG
 
 
 def parse_value(name: str, config_type: ConfigType, text: str) -> Value:
-    """Return the value that `text` means for a setting of this type. Raises `ConfigError`."""
+    """Parse `text` as a value of this type. Raises `ConfigError`."""
     text = text.strip(JAVA_BLANKS)
     if config_type is ConfigType.BOOLEAN:
         return _parse_boolean(name, text)
@@ -89,9 +88,9 @@ def _parse_boolean(name: str, text: str) -> bool:
 
 def _parse_integer(name: str, text: str, bits: int) -> int:
     digits = text[1:] if text[:1] in ("+", "-") else text
-    # int() alone would take underscores, blanks after the sign and other scripts' signs.
+    # int() accepts more than Java does, such as underscores.
     if not digits.isdecimal():
-        raise ConfigError(f"{name}: {text!r} is not a whole number")
+        raise ConfigError(f"{name}: {text!r} is not an integer")
     value = int(text)
     limit = 1 << (bits - 1)
     if not -limit <= value < limit:

@@ -1,4 +1,5 @@
-"""The cluster's metadata: topics, ids, partitions, settings, brokers and features as one state machine.
+"""Cluster metadata as one state machine: topics, partitions, configs, brokers and features.
 
-`MetadataController` writes, `MetadataView` reads; the rest of the room are decisions, records and rules.
+`MetadataController` writes and `MetadataView` reads. The `decide_*` functions are pure: they validate a request in
+Kafka's order and return the records to append.
 """

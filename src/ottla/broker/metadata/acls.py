@@ -1,4 +1,4 @@
-"""Access rules (ACLs) as the metadata has them. State only: they are kept for an authorizer; nobody asks them yet."""
+"""The ACLs stored in the metadata log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ottla.broker.metadata.records import AccessControlEntryRecord, RemoveAccess
 
 
 class AccessRules:
-    """Every rule by its id. Fed by replay."""
+    """All ACLs by id, built by replay."""
 
     __slots__ = ("_records",)
 
@@ -22,9 +22,7 @@ class AccessRules:
         return len(self._records)
 
     def replay(self, record: AccessControlEntryRecord) -> None:
-        """Take in a rule."""
         self._records[record.id] = record
 
     def replay_removal(self, record: RemoveAccessControlEntryRecord) -> None:
-        """Take a rule away."""
         self._records.pop(record.id, None)

@@ -1,7 +1,6 @@
-"""Deciding AlterClientQuotas: limits for users, client ids and addresses (KIP-546, KIP-612).
+"""AlterClientQuotas: limits for users, client ids and IP addresses (KIP-546, KIP-612).
 
-Pure. The checks come in Kafka's order; an entity is changed as a whole or not at all, and an entity that stands twice
-in a request not at all. A name for an address is checked by its form and not looked up, since that could take long.
+Each entity changes atomically. Host names are checked for syntax only, because a DNS lookup could block.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ from ottla.config.values import INT32_MAX, INT64_MAX
 from ottla.errors import InvalidRequest, KafkaError
 
 _FRACTION: Final = 1e-6
-"""Numbers that are nearer to a whole one are taken for it."""
+"""Values within this distance of an integer count as integers."""
 _HOST_NAME: Final = re.compile(r"(?=.{1,253}$)(?!-)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")
 _NUMBERS: Final = re.compile(r"[0-9]+(\.[0-9]+){0,3}")
 
 
 @dataclass(frozen=True, slots=True)
 class QuotaAlteration:
-    """The changes asked for on one entity: (key, value), a value of None removing the quota.
+    """The (key, value) changes for one entity; None removes a quota.
 
-    Of types that stand twice the last one counts, as in Kafka.
+    If an entity type is repeated, the last one counts, as in Kafka.
     """
 
     entity: Mapping[str, str | None]
@@ -44,9 +43,9 @@ QuotaResults = Sequence[tuple[Mapping[str, str | None], KafkaError | None]]
 
 
 def decide_alter_client_quotas(view: MetadataView, alterations: Sequence[QuotaAlteration]) -> Decision[QuotaResults]:
-    """Decide a whole request. The answer has one row for each entity, None where it was done."""
+    """Return the records and one result per entity, None for success."""
     times = Counter(frozenset(alteration.entity.items()) for alteration in alterations)
-    answer: dict[QuotaEntity, tuple[Mapping[str, str | None], KafkaError | None]] = {}
+    results: dict[QuotaEntity, tuple[Mapping[str, str | None], KafkaError | None]] = {}
     records: list[MetadataRecord] = []
     for alteration in alterations:
         entity = frozenset(alteration.entity.items())
@@ -55,10 +54,10 @@ def decide_alter_client_quotas(view: MetadataView, alterations: Sequence[QuotaAl
             if times[entity] > 1:
                 raise InvalidRequest("The request names this entity more than once.")
             records += _alter(view, entity, alteration)
-        except KafkaError as refusal:
-            error = refusal
-        answer[entity] = alteration.entity, error
-    return Decision(records, list(answer.values()))
+        except KafkaError as rejection:
+            error = rejection
+        results[entity] = alteration.entity, error
+    return Decision(records, list(results.values()))
 
 
 def _alter(view: MetadataView, entity: QuotaEntity, alteration: QuotaAlteration) -> list[MetadataRecord]:
@@ -87,26 +86,26 @@ def _record(entity: Mapping[str, str | None], key: str, value: float, *, remove:
 
 
 def quota_settings(entity: Mapping[str, str | None]) -> Mapping[str, Setting]:
-    """Return the quotas that an entity can have. Raises `InvalidRequest` for an entity that there cannot be."""
+    """Return the quotas that apply to an entity. Raises `InvalidRequest` for an invalid entity."""
     if not entity:
         raise InvalidRequest("The request names no entity.")
     for kind, name in entity.items():
         if kind not in ENTITY_TYPES:
-            raise InvalidRequest(f"There is no entity type '{kind}'.")
+            raise InvalidRequest(f"Unknown entity type '{kind}'.")
         if name == "":
             raise InvalidRequest(f"The entity's {kind} has no name.")
     if IP not in entity:
         return USER_AND_CLIENT_QUOTAS
     if USER in entity or CLIENT_ID in entity:
-        raise InvalidRequest("An address has no user and no client id.")
+        raise InvalidRequest("An IP entity cannot be combined with a user or client id.")
     address = entity[IP]
     if address is not None and not is_address(address):
-        raise InvalidRequest(f"'{address}' is neither an address nor the name of a host.")
+        raise InvalidRequest(f"'{address}' is not a valid IP address or host name.")
     return IP_QUOTAS
 
 
 def is_address(text: str) -> bool:
-    """Say whether this is written like an IP address or the name of a host; `1.2.3` is an address, too."""
+    """Return whether `text` has the syntax of an IP address (including `1.2.3`) or a host name."""
     try:
         ip_address(text.partition("%")[0])
     except ValueError:
@@ -118,7 +117,7 @@ def is_address(text: str) -> bool:
 
 
 def check_quota(settings: Mapping[str, Setting], key: str, value: float) -> None:
-    """Raise `InvalidRequest` unless the quota `key` is among `settings` and can be `value`."""
+    """Raise `InvalidRequest` unless `key` is in `settings` and `value` is valid for it."""
     setting = settings.get(key)
     if setting is None:
         raise InvalidRequest(f"The entity cannot have the quota '{key}'.")
@@ -131,4 +130,4 @@ def check_quota(settings: Mapping[str, Setting], key: str, value: float) -> None
     if value > (INT32_MAX if setting.type is INT else INT64_MAX):
         raise InvalidRequest(f"{key} is too large.")
     if abs(value - round(value)) > _FRACTION:
-        raise InvalidRequest(f"{key} must be a whole number.")
+        raise InvalidRequest(f"{key} must be an integer.")

@@ -1,7 +1,7 @@
-"""Deciding IncrementalAlterConfigs and AlterConfigs: settings of topics, brokers, groups and client metrics.
+"""IncrementalAlterConfigs and AlterConfigs for topics, brokers, groups and client metrics.
 
-Pure. Which values a resource gets is decided by `ottla.config.alter`; here is what needs the metadata: does the topic
-exist, what is set now, which records follow. Resources that fail change nothing for the others.
+`ottla.config.alter` computes the new values. This module adds the checks that need metadata and builds the records.
+Each resource succeeds or fails independently.
 """
 
 from __future__ import annotations
@@ -34,10 +34,9 @@ _OPERATIONS: Final = frozenset(Operation)
 
 
 class ConfigAlteration(NamedTuple):
-    """The changes asked for on one resource; numbers are the wire's and may be unknown.
+    """The (key, operation, value) changes for one resource, with unvalidated wire codes.
 
-    `changes` are (key, operation, value). With `replaces` they are all that shall be set afterwards (AlterConfigs), and
-    the operation does not count.
+    With `replaces` (AlterConfigs) the changes are the complete new config, and the operations are ignored.
     """
 
     resource_type: int
@@ -47,7 +46,7 @@ class ConfigAlteration(NamedTuple):
 
     @property
     def is_for_loggers(self) -> bool:
-        """True for levels of loggers, which are not metadata; replacing all of them is refused like a bad type."""
+        """Whether this sets logger levels, which are not stored. AlterConfigs rejects that resource type."""
         return self.resource_type == ResourceType.BROKER_LOGGER and not self.replaces
 
 
@@ -57,12 +56,9 @@ AlterConfigsResults = Sequence[KafkaError | None]
 def decide_alter_configs(
     view: MetadataView, alterations: Sequence[ConfigAlteration], config: BrokerConfig
 ) -> Decision[AlterConfigsResults]:
-    """Decide a whole request; `config` are the broker's settings as of now.
-
-    The answer has one entry per alteration, in their order: None where it was done.
-    """
+    """Return the records and one result per alteration, in order, None for success."""
     times = Counter((alteration.resource_type, alteration.name) for alteration in alterations)
-    answer: list[KafkaError | None] = []
+    results: list[KafkaError | None] = []
     records: list[MetadataRecord] = []
     for alteration in alterations:
         try:
@@ -70,10 +66,10 @@ def decide_alter_configs(
                 raise InvalidRequest("The request names this resource more than once.")
             records += _alter(view, alteration, config)
         except KafkaError as error:
-            answer.append(error)
+            results.append(error)
         else:
-            answer.append(None)
-    return Decision(records, answer)
+            results.append(None)
+    return Decision(records, results)
 
 
 def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfig) -> list[MetadataRecord]:
@@ -99,13 +95,13 @@ def _changed_values(
     changes = []
     for key, operation, value in alteration.changes:
         if operation not in _OPERATIONS:
-            raise InvalidRequest(f"{key}: there is no operation {operation}.")
+            raise InvalidRequest(f"{key}: unknown operation {operation}.")
         changes.append(ConfigChange(key, Operation(operation), value))
     return alter_incrementally(resource, current, changes)
 
 
 def _clear_eligible_leaders(resource: Resource, changes: Mapping[str, str | None]) -> list[MetadataRecord]:
-    """Eligible leader replicas (KIP-966) were chosen by the old min.insync.replicas, so they go with it."""
+    """Clear the eligible leader replicas (KIP-966), which were chosen under the old min.insync.replicas."""
     if resource.type is ResourceType.BROKER and changes[MIN_INSYNC_REPLICAS] is None:
         raise InvalidConfig(f"{MIN_INSYNC_REPLICAS} of the cluster cannot be removed.")
     return [ClearElrRecord(topic_name=resource.name if resource.type is ResourceType.TOPIC else "")]

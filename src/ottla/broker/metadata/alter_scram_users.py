@@ -1,7 +1,7 @@
-"""Deciding AlterUserScramCredentials: setting and deleting what proves users' passwords (KIP-554, RFC 5802).
+"""AlterUserScramCredentials (KIP-554, RFC 5802).
 
-Pure. Clients send salted passwords; stored are the two keys that follow from them, in Kafka's records, so that what was
-stored does not let anybody in. A user may stand once in a request, and is changed or refused alone.
+Clients send salted passwords. Only the two derived keys are stored, which are not enough to authenticate. Each user may
+appear once in a request, and succeeds or fails independently.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _HASHES: Final = {ScramMechanism.SCRAM_SHA_256: hashlib.sha256, ScramMechanism.S
 
 @dataclass(frozen=True, slots=True)
 class CredentialDeletion:
-    """A credential that shall go; the mechanism is the wire's and may be unknown."""
+    """A credential to delete; `mechanism` is an unvalidated wire code."""
 
     name: str
     mechanism: int
@@ -45,7 +45,7 @@ class CredentialDeletion:
 
 @dataclass(frozen=True, slots=True)
 class CredentialUpsertion:
-    """A credential that shall be there. `salted_password` is what RFC 5802 makes of password, salt and iterations."""
+    """A credential to create or replace; `salted_password` is SaltedPassword of RFC 5802."""
 
     name: str
     mechanism: int
@@ -59,21 +59,21 @@ ScramResults = Mapping[str, KafkaError | None]
 
 
 def decide_alter_scram_users(view: MetadataView, alterations: Sequence[CredentialAlteration]) -> Decision[ScramResults]:
-    """Decide a whole request, deletions first. The answer has one entry for each user, None where it was done."""
-    answer: dict[str, KafkaError | None] = {}
+    """Return the records and one result per user, None for success. Pass deletions first."""
+    results: dict[str, KafkaError | None] = {}
     records: dict[str, MetadataRecord] = {}
     for alteration in alterations:
         name = alteration.name
         if records.pop(name, None) is not None:
-            answer[name] = DuplicateResource("A request can change a user's credentials only once.")
-        elif name not in answer:
+            results[name] = DuplicateResource("A request can change a user's credentials only once.")
+        elif name not in results:
             try:
                 records[name] = _record(view, alteration)
             except KafkaError as error:
-                answer[name] = error
+                results[name] = error
             else:
-                answer[name] = None
-    return Decision(list(records.values()), answer)
+                results[name] = None
+    return Decision(list(records.values()), results)
 
 
 def _record(view: MetadataView, alteration: CredentialAlteration) -> MetadataRecord:
@@ -82,7 +82,7 @@ def _record(view: MetadataView, alteration: CredentialAlteration) -> MetadataRec
     if not alteration.name:
         raise UnacceptableCredential("A user needs a name.")
     if alteration.mechanism not in tuple(ScramMechanism):
-        raise UnsupportedSaslMechanism(f"There is no SCRAM mechanism {alteration.mechanism}.")
+        raise UnsupportedSaslMechanism(f"Unknown SCRAM mechanism {alteration.mechanism}.")
     if isinstance(alteration, CredentialUpsertion):
         return _credential(alteration)
     if alteration.mechanism not in view.scram_users.of(alteration.name):
@@ -90,20 +90,20 @@ def _record(view: MetadataView, alteration: CredentialAlteration) -> MetadataRec
     return RemoveUserScramCredentialRecord(name=alteration.name, mechanism=alteration.mechanism)
 
 
-def _credential(asked: CredentialUpsertion) -> UserScramCredentialRecord:
-    if asked.iterations < MIN_ITERATIONS:
+def _credential(requested: CredentialUpsertion) -> UserScramCredentialRecord:
+    if requested.iterations < MIN_ITERATIONS:
         raise UnacceptableCredential(f"There must be at least {MIN_ITERATIONS} iterations.")
-    if asked.iterations > MAX_ITERATIONS:
+    if requested.iterations > MAX_ITERATIONS:
         raise UnacceptableCredential(f"There may be at most {MAX_ITERATIONS} iterations.")
-    if not asked.salted_password:  # Kafka answers UNKNOWN_SERVER_ERROR
+    if not requested.salted_password:  # Kafka returns UNKNOWN_SERVER_ERROR
         raise UnacceptableCredential("The salted password is empty.")
-    digest = _HASHES[ScramMechanism(asked.mechanism)]
-    client_key = hmac.digest(asked.salted_password, b"Client Key", digest)
+    digest = _HASHES[ScramMechanism(requested.mechanism)]
+    client_key = hmac.digest(requested.salted_password, b"Client Key", digest)
     return UserScramCredentialRecord(
-        name=asked.name,
-        mechanism=asked.mechanism,
-        salt=asked.salt,
+        name=requested.name,
+        mechanism=requested.mechanism,
+        salt=requested.salt,
         stored_key=digest(client_key).digest(),
-        server_key=hmac.digest(asked.salted_password, b"Server Key", digest),
-        iterations=asked.iterations,
+        server_key=hmac.digest(requested.salted_password, b"Server Key", digest),
+        iterations=requested.iterations,
     )

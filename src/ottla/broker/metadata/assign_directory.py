@@ -1,7 +1,4 @@
-"""Deciding what Kafka's brokers ask for by AssignReplicasToDirs (KIP-858): in which log directory a replica is.
-
-Pure. Recorded when a log moves, so that whoever starts on the metadata next, a Kafka perhaps, looks for it there.
-"""
+"""AssignReplicasToDirs (KIP-858): record a moved replica's log directory, so that Kafka also finds it."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from ottla.model import TopicPartition
 
 
 def decide_assign_directory(view: MetadataView, where: TopicPartition, directory_id: bytes) -> Decision[None]:
-    """Record the directory of this broker's replica; nothing where it is known, or cannot be said."""
+    """Record the directory of this broker's replica, unless it is unchanged or directories are not tracked."""
     topic = view.topic(where.topic)
     partition = None if topic is None else topic.find_partition(where.partition)
     if topic is None or partition is None or len(partition.directories) != len(partition.replicas):

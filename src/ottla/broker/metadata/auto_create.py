@@ -1,8 +1,4 @@
-"""Which topic is made when a client asks for one that is not there, and how the broker's own topics are made.
-
-Pure. Settings of internal topics are those that Kafka 4.4 writes, in its order; their counts stand in the broker's
-configuration.
-"""
+"""Definitions of auto-created and internal topics. Internal topics get Kafka 4.4's configs, in its order."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 
 
 def topic_to_create(name: str, config: BrokerConfig) -> NewTopic:
-    """Return the topic of this name as it is made unasked."""
+    """Return the definition with which the topic is created automatically."""
     internal = _INTERNAL.get(name)
     if internal is not None:
         return internal(config)

@@ -1,7 +1,6 @@
-"""Client quotas as the metadata has them: which limits hold for which users, client ids and addresses (KIP-546).
+"""The client quotas stored in the metadata log (KIP-546).
 
-State only; what may be set is decided by `alter_client_quotas`, and nothing is limited here. An entity is a set of
-(type, name) pairs, a name of None standing for all that have no limit of their own.
+An entity is a set of (type, name) pairs, in which the name None is the default for that type.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ QuotaEntity = frozenset[tuple[str, str | None]]
 
 
 class MatchType(IntEnum):
-    """How a component of a filter looks at the name of an entity; the number is the one on the wire."""
+    """How a filter component matches an entity name, by wire code."""
 
     EXACT = 0
     DEFAULT = 1
@@ -30,7 +29,7 @@ class MatchType(IntEnum):
 
 
 class QuotaFilter(NamedTuple):
-    """One component of a filter: entities that have this type, with such a name. `match_type` may be unknown."""
+    """One component of a filter; `match_type` is an unvalidated wire code."""
 
     entity_type: str
     match_type: int
@@ -38,7 +37,7 @@ class QuotaFilter(NamedTuple):
 
 
 class ClientQuotas:
-    """Every quota by entity and key. Fed by replay; a key that is gone leaves nothing behind."""
+    """All quotas by entity and key, built by replay."""
 
     __slots__ = ("_records",)
 
@@ -50,9 +49,9 @@ class ClientQuotas:
         return {key: record.value for key, record in self._records.get(entity, {}).items()}
 
     def matching(self, filters: Sequence[QuotaFilter], *, strict: bool) -> Iterator[QuotaEntity]:
-        """Yield the entities that every filter matches and, with `strict`, that have no other types than filters name.
+        """Yield the entities that match every filter and, if `strict`, have no other entity types.
 
-        Raises `InvalidRequest` for filters that make no sense, `UnsupportedVersion` for a type that there is not.
+        Raises `InvalidRequest` for invalid filters and `UnsupportedVersion` for an unknown entity type.
         """
         check_filters(filters)
         for entity in self._records:
@@ -63,7 +62,6 @@ class ClientQuotas:
                 yield entity
 
     def replay(self, record: ClientQuotaRecord) -> None:
-        """Take in one record."""
         entity = frozenset((part.entity_type, part.entity_name) for part in record.entity)
         quotas = self._records.setdefault(entity, {})
         if record.remove:
@@ -74,30 +72,30 @@ class ClientQuotas:
             del self._records[entity]
 
     def records(self) -> Iterator[ClientQuotaRecord]:
-        """Yield what a snapshot holds."""
+        """Yield the records for a snapshot."""
         for quotas in self._records.values():
             yield from quotas.values()
 
 
 def check_filters(filters: Iterable[QuotaFilter]) -> None:
-    """Raise what Kafka raises for filters that it does not take, in its order."""
+    """Validate filters with Kafka's errors, in its order."""
     types: set[str] = set()
     for one in filters:
         if not one.entity_type:
             raise InvalidRequest("A filter needs an entity type.")
         if one.entity_type not in ENTITY_TYPES:
-            raise UnsupportedVersion(f"There is no entity type '{one.entity_type}'.")
+            raise UnsupportedVersion(f"Unknown entity type '{one.entity_type}'.")
         if one.match_type == MatchType.EXACT and one.match is None:
             raise InvalidRequest("An exact match needs a name.")
         if one.match_type in (MatchType.DEFAULT, MatchType.ANY) and one.match is not None:
-            raise InvalidRequest("A match of the default or of any name takes no name.")
+            raise InvalidRequest("The match types DEFAULT and ANY must not have a name.")
         if one.match_type not in tuple(MatchType):
-            raise InvalidRequest(f"There is no match type {one.match_type}.")
+            raise InvalidRequest(f"Unknown match type {one.match_type}.")
         if one.entity_type in types:
             raise InvalidRequest(f"Two filters ask for the entity type '{one.entity_type}'.")
         types.add(one.entity_type)
     if IP in types and len(types) > 1:
-        raise InvalidRequest("An address has no user and no client id.")
+        raise InvalidRequest("An IP entity cannot be combined with a user or client id.")
 
 
 def _matches(one: QuotaFilter, names: Mapping[str, str | None]) -> bool:

@@ -1,7 +1,4 @@
-"""The bodies of KRaft's control records, for the log to keep: who leads, who votes, where a snapshot begins and ends.
-
-Encodes and decodes only. The log (`storage.kraft.log`) decides when each is written and puts the keys in front.
-"""
+"""The values of KRaft's control records. `storage.kraft.log` adds the keys and decides when to write them."""
 
 from __future__ import annotations
 
@@ -23,22 +20,22 @@ from ottla.protocol.internal.control_records import (
 )
 
 _FORMAT_KRAFT_VERSION: Final = 1
-"""Voters stand in the log, with the directories that they vote from (KIP-853)."""
+"""At this level the log stores the voters and their directory ids (KIP-853)."""
 
 
 def leader_change_body(node_id: int) -> bytes:
-    """This node leads, elected by itself alone."""
+    """Encode the election of this node as the only voter."""
     voters = [LeaderChangeMessageVoter(voter_id=node_id)]
     return encode(LeaderChangeMessage(leader_id=node_id, voters=voters, granting_voters=voters), 0)
 
 
 def snapshot_header_body(last_contained_log_timestamp_ms: int) -> bytes:
-    """What a snapshot begins with: the time of the last record that is in it."""
+    """Encode a snapshot header with the timestamp of the snapshot's last record."""
     return encode(SnapshotHeaderRecord(last_contained_log_timestamp=last_contained_log_timestamp_ms), 0)
 
 
 def snapshot_footer_body() -> bytes:
-    """What a whole snapshot ends with."""
+    """Encode the footer that marks a snapshot as complete."""
     return encode(SnapshotFooterRecord(), 0)
 
 
@@ -48,7 +45,7 @@ def kraft_version_body() -> bytes:
 
 
 def voters_body(voter: Voter) -> bytes:
-    """The only voter of a new directory. Its listeners are those of a Kafka that takes over."""
+    """Encode the only voter of a new directory. Kafka uses its listeners if it takes over the directory."""
     supported = SUPPORTED_FEATURES[KRAFT_VERSION]
     record = VotersRecordVoter(
         voter_id=voter.node_id,
@@ -62,12 +59,12 @@ def voters_body(voter: Voter) -> bytes:
 
 
 def kraft_version_level(body: bytes | None) -> int:
-    """The kraft.version that a record says; 0 where there is none. Raises `DecodeError`."""
+    """Return the kraft.version in a record, or 0 without one. Raises `DecodeError`."""
     return 0 if body is None else decode(KRaftVersionRecord, 0, body).k_raft_version
 
 
 def quorum_voter(body: bytes | None, node_id: int, directory_id: bytes) -> Voter:
-    """This node as a voter, as the record of voters shows it, or as it is where that does not name it."""
+    """Return this node's entry in the voters record, or an entry without listeners if it has none."""
     voters = [] if body is None else decode(VotersRecord, 0, body).voters
     for voter in voters:
         if voter.voter_id == node_id:

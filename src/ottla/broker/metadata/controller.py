@@ -1,11 +1,9 @@
-"""`MetadataController`: decide, append, replay, for everything that `__cluster_metadata` holds.
+"""The writer of `__cluster_metadata`: decide, append, replay.
 
-Every change goes the same way: a pure decision gives records, they are appended as one batch and replayed at once, so
-that the next decision sees them; the answer waits for the ticket. Loading is the same replay. Whoever keeps logs and
-partitions hears of changed topics through one listener. Runs on the broker's loop; takes microseconds and never waits.
+A pure decision returns records, which are appended as one batch and replayed immediately, so that the next decision
+sees them. The response waits for the ticket. Loading uses the same replay.
 
-A start, in order: `load`, `begin` (a new epoch; the bootstrap records of a new cluster), `register` (this broker, with
-the addresses that it is reached at).
+Startup calls `load`, `begin` and `register`, in that order.
 """
 
 from __future__ import annotations
@@ -69,20 +67,20 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 MANY_PARTITIONS: Final = 128
-"""A CreateTopics of more, counting one for each topic besides, is cut: each gets a directory, which takes its time."""
+"""A CreateTopics with more partitions plus topics is split, because creating their directories is slow."""
 PARTITIONS_AT_ONCE: Final = 16
-"""How many partitions each part of it has, unless a topic has more."""
-TOPICS_A_STEP: Final = 256
+"""Partitions per batch of a split request, unless one topic has more."""
+TOPICS_PER_STEP: Final = 256
 TOPICS_AT_ONCE: Final = 8
-"""How many topics a batch of a very large DeleteTopics names."""
+"""Topics per batch of a large DeleteTopics."""
 
 METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
 
-AnswerT = TypeVar("AnswerT")
+ResultT = TypeVar("ResultT")
 
 
 class MetadataStore(StateStore, Protocol):
-    """A state store that knows where its metadata shard stands; local: `storage.kraft.log`."""
+    """A state store that also reports the position and quorum state of the metadata log."""
 
     @property
     def next_offset(self) -> int: ...
@@ -95,33 +93,33 @@ class MetadataStore(StateStore, Protocol):
 
     @property
     def kraft_version(self) -> bytes | None:
-        """Body of the record that says which kraft.version the log has."""
+        """The value of the log's KRaftVersionRecord."""
 
     @property
     def voters(self) -> bytes | None:
-        """Body of the record that says who votes."""
+        """The value of the log's VotersRecord."""
 
     @property
     def record_bytes_since_snapshot(self) -> int: ...
 
     def has_room(self) -> bool:
-        """False when the disk is full but for a reserve, which is for records that help to make room."""
+        """Return False if only the disk space reserved for deletions and config changes is left."""
 
     def become_leader(self) -> int:
         """Begin a new epoch and return it. Everything must have been loaded."""
 
 
 class TopicsListener(Protocol):
-    """Hears of topics that changed, after replay and before any answer."""
+    """Is notified of topic changes after replay and before the response."""
 
     def on_topics_changed(
         self, created: Sequence[TopicImage], deleted: Sequence[TopicImage], reconfigured: Sequence[TopicImage]
     ) -> None:
-        """`created` has topics that are new or have more partitions; `deleted` shows them as they last were."""
+        """`created` has new and grown topics; `deleted` has the last image of each deleted topic."""
 
 
 class MetadataController:
-    """The one writer of the cluster's metadata. `view` is what everybody else reads."""
+    """The only writer of the cluster's metadata. Other code reads `view`."""
 
     def __init__(
         self,
@@ -131,11 +129,11 @@ class MetadataController:
         *,
         random_uuid: Callable[[], bytes],
     ) -> None:
-        """`random_uuid` gives 16 random bytes with a UUID's version in them, anew at each call."""
+        """`random_uuid` returns a new random UUID as 16 bytes."""
         self._store = store
         self._identity = identity
         self.settings = CurrentConfig(config)
-        """This broker's settings as of now; what was changed at run time stands in the metadata."""
+        """This broker's effective settings, including dynamic ones."""
         self._random_uuid = random_uuid
         self._max_record_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
         self._state = MetadataState(identity.cluster_id, identity.node_id)
@@ -146,11 +144,11 @@ class MetadataController:
         self._producer_ids_ticket: Ticket | None = None
         self._snapshot_timer: SnapshotTimer | None = None
         self.is_read_only = False
-        """True once changes that clients ask for are refused; what the broker itself records is not."""
+        """Whether changes requested by clients are rejected. The broker's own records are still appended."""
 
     @property
     def view(self) -> MetadataView:
-        """The metadata as of the last change; live."""
+        """A live view of the metadata."""
         return self._state
 
     @property
@@ -160,35 +158,35 @@ class MetadataController:
 
     @property
     def features(self) -> Mapping[str, int]:
-        """Finalized feature levels by name, with the one that stands in the log's control records."""
+        """Finalized feature levels by name, including kraft.version."""
         level = self.kraft_version
         return {**self._state.features, KRAFT_VERSION: level} if level else self._state.features
 
     @property
     def features_epoch(self) -> int:
-        """A number that grows with every change of features: where the metadata ends."""
+        """The last metadata offset, which increases with every feature change."""
         return self._store.next_offset - 1
 
     @property
     def kraft_version(self) -> int:
-        """The level of kraft.version, which stands in the log's control records."""
+        """The level of kraft.version, from the log's control records."""
         return kraft_version_level(self._store.kraft_version)
 
     @property
     def quorum(self) -> QuorumImage:
-        """Who votes and leads, and how far the log has come."""
+        """The quorum's voter, leader and offsets."""
         node_id, store = self._identity.node_id, self._store
         voter = quorum_voter(store.voters, node_id, self._identity.directory_id)
         return QuorumImage(node_id, store.leader_epoch, store.high_watermark, store.next_offset, voter)
 
     def listen(self, listener: TopicsListener) -> None:
-        """Tell `listener` of every change of topics from now on. There is one."""
+        """Set the listener for topic changes."""
         self._listener = listener
 
-    # -- start ----------------------------------------------------------------------------------------------------
+    # -- startup --
 
     def load(self) -> None:
-        """Replay all that is stored. Nothing is written. Raises `MetadataRefused`, `KafkaStorageError`."""
+        """Replay the stored metadata without writing. Raises `MetadataRefused` or `KafkaStorageError`."""
         for batch in self._store.load(METADATA_SHARD):
             for offset, record in enumerate(batch.records, batch.base_offset):
                 if record.value is None:
@@ -196,84 +194,84 @@ class MetadataController:
                 try:
                     self._state.replay(record.value)
                 except DecodeError as error:
-                    raise MetadataRefused(f"the metadata record at offset {offset} is damaged: {error}") from error
+                    raise MetadataRefused(f"the metadata record at offset {offset} is corrupt: {error}") from error
         self._state.take_changes()
-        self._take_settings()
+        self._apply_settings()
 
     def begin(self) -> None:
-        """Begin a new epoch. A new cluster gets its bootstrap records; a half-written transaction is called off."""
+        """Begin a new epoch, bootstrap a new cluster, and abort an incomplete metadata transaction."""
         is_new_cluster = self._store.next_offset == 0
         self._epoch = self._store.become_leader()
         if is_new_cluster:
             self._append(bootstrap_records(self._state.features))
         if self._state.is_in_transaction:
-            self._append([AbortTransactionRecord(reason="the controller stopped before its end")])
+            self._append([AbortTransactionRecord(reason="the controller stopped during the transaction")])
         self._state.raise_leader_epochs()
 
     def register(self, identity: BrokerIdentity) -> None:
-        """Register this broker with the addresses that `identity` now has, and let it serve."""
+        """Register and unfence this broker with the listeners in `identity`."""
         self._identity = identity
         self._broker_epoch = self._store.next_offset
         self._append([registration_record(identity, broker_epoch=self._broker_epoch)])
         self._append([unfence_record(identity.node_id, broker_epoch=self._broker_epoch)])
 
     def watch_snapshot_age(self, timers: Timers, clock: Clock) -> None:
-        """Write snapshots by age, too, from now on, if that is configured."""
+        """Start writing snapshots by age, if configured."""
         interval_ms = self.settings.layers.broker.integer("metadata.log.max.snapshot.interval.ms")
         if interval_ms > 0:
             self._snapshot_timer = SnapshotTimer(timers, clock, interval_ms, self._try_snapshot)
             if self._store.record_bytes_since_snapshot:
                 self._snapshot_timer.note_append()
 
-    # -- changes; what decides most of them is imported when it is first needed: imports are half of a start --------
+    # -- changes; most decisions are imported on first use to keep startup short --
 
     def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> Committed[CreateTopicsResults]:
-        """Create topics. Raises `PolicyViolation` for a request that is too large as a whole."""
-        return self.commit(self._decide_new_topics(topics), validate_only=validate_only, takes_room=True)
+        """Create topics. Raises `PolicyViolation` if the request has too many partitions."""
+        return self.commit(self._decide_new_topics(topics), validate_only=validate_only, needs_space=True)
 
     def create_topics_in_steps(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> Steps[Committed[CreateTopicsResults]]:
-        """As `create_topics`; of very many partitions some at a time, with a batch of records for each time.
+        """Like `create_topics`, but split a large request into several batches.
 
-        What keeps the rest from being appended stands in the answer then. The ticket is that of the last batch.
+        Errors after the first batch are reported per topic. The ticket is that of the last batch.
         """
         placement = self._placement()
         total = 0
         for number, topic in enumerate(topics, 1):
             total += partitions_of(topic, placement)
-            if number % TOPICS_A_STEP == 0:
+            if number % TOPICS_PER_STEP == 0:
                 yield
         check_total(total)
         if max(total, 0) + len(topics) <= MANY_PARTITIONS:
             return self.create_topics(topics, validate_only=validate_only)
         errors = yield from name_errors(self._state, topics)
-        answer: dict[str, CreatedTopic | KafkaError] = {}
+        results: dict[str, CreatedTopic | KafkaError] = {}
         ticket: Ticket | None = None
-        some: list[NewTopic] = []
+        chunk: list[NewTopic] = []
         left = PARTITIONS_AT_ONCE
-        sound = [topic for topic in topics if errors[topic.name] is None]
-        companions = {topic.name for topic in sound}
-        for number, topic in enumerate(sound, 1):
-            some.append(topic)
+        valid = [topic for topic in topics if errors[topic.name] is None]
+        companions = {topic.name for topic in valid}
+        for number, topic in enumerate(valid, 1):
+            chunk.append(topic)
             left -= 1 + max(partitions_of(topic, placement), 0)
-            if left > 0 and number < len(sound):
+            if left > 0 and number < len(valid):
                 continue
             try:
-                decision = self._decide_new_topics(some, companions)
-                committed = self.commit(decision, validate_only=validate_only, takes_room=True)
+                decision = self._decide_new_topics(chunk, companions)
+                committed = self.commit(decision, validate_only=validate_only, needs_space=True)
             except KafkaError as error:
                 if ticket is None:
                     raise
-                answer.update((one.name, error) for one in some)
+                results.update((one.name, error) for one in chunk)
             else:
-                answer.update(committed.answer)
+                results.update(committed.answer)
                 ticket = committed.ticket or ticket
-            some, left = [], PARTITIONS_AT_ONCE
+            chunk, left = [], PARTITIONS_AT_ONCE
             yield
-        return Committed({name: error or answer[name] for name, error in errors.items()}, ticket)
+        return Committed({name: error or results[name] for name, error in errors.items()}, ticket)
 
     def _placement(self) -> TopicPlacement:
         settings = self.settings.values
@@ -297,15 +295,15 @@ class MetadataController:
         )
 
     def auto_create_topics(self, names: Iterable[str]) -> Committed[CreateTopicsResults]:
-        """Create topics that clients or coordinators miss, as the configuration says they are made. Never raises."""
+        """Create missing topics with the configured defaults. Errors are reported per topic."""
         return at_once(self.auto_create_topics_in_steps(names))
 
     def auto_create_topics_in_steps(self, names: Iterable[str]) -> Steps[Committed[CreateTopicsResults]]:
-        """As `auto_create_topics`, some topics at a time."""
+        """Like `auto_create_topics`, in steps."""
         topics = []
         for name in dict.fromkeys(names):
             topics.append(topic_to_create(name, self.settings.values))
-            if len(topics) % TOPICS_A_STEP == 0:
+            if len(topics) % TOPICS_PER_STEP == 0:
                 yield
         try:
             return (yield from self.create_topics_in_steps(topics))
@@ -313,15 +311,15 @@ class MetadataController:
             return Committed({topic.name: error for topic in topics}, None)
 
     def create_internal_topic(self, name: str) -> Committed[CreateTopicsResults]:
-        """Create a topic of the broker's own. Never raises."""
+        """Create an internal topic. An error is returned in the result."""
         decision = self._decide_new_topics([topic_to_create(name, self.settings.values)])
         try:
-            return self._commit(decision, takes_room=True)
+            return self._commit(decision, needs_space=True)
         except KafkaError as error:
             return Committed({name: error}, None)
 
     def describe_topic_configs(self, overrides: Mapping[str, str]) -> list[ConfigEntry]:
-        """Return the settings that a new topic with these overrides has, and where they come from."""
+        """Return the configs, with their sources, of a new topic with these overrides."""
         from ottla.config.describe import describe_new_topic
 
         return describe_new_topic(self.settings.layers, overrides)
@@ -333,35 +331,35 @@ class MetadataController:
         return self.commit(decide_delete_topics(self._state, references))
 
     def delete_topics_in_steps(self, references: Sequence[TopicReference]) -> Steps[Committed[list[DeletedTopic]]]:
-        """As `delete_topics`; very many some at a time, with a batch of records for each time.
+        """Like `delete_topics`, but split a large request into several batches.
 
-        What keeps the rest from being appended stands in the answer then. The ticket is that of the last batch.
+        Errors after the first batch are reported per topic. The ticket is that of the last batch.
         """
-        from ottla.broker.metadata.delete_topics import DeletedTopic, decide_each, named_once
+        from ottla.broker.metadata.delete_topics import DeletedTopic, decide_each, deduplicate
 
         if len(references) <= TOPICS_AT_ONCE:
             return self.delete_topics(references)
-        asked = yield from named_once(self._state, references)
-        answer: list[DeletedTopic] = []
+        requested = yield from deduplicate(self._state, references)
+        results: list[DeletedTopic] = []
         ticket: Ticket | None = None
-        for start in range(0, len(asked), TOPICS_AT_ONCE):
-            some = asked[start : start + TOPICS_AT_ONCE]
+        for start in range(0, len(requested), TOPICS_AT_ONCE):
+            chunk = requested[start : start + TOPICS_AT_ONCE]
             try:
-                committed = self.commit(decide_each(self._state, some))
+                committed = self.commit(decide_each(self._state, chunk))
             except KafkaError as error:
                 if ticket is None:
                     raise
-                answer += [DeletedTopic(one.name, one.topic_id, refusal or error) for one, refusal in some]
+                results += [DeletedTopic(one.name, one.topic_id, rejection or error) for one, rejection in chunk]
             else:
-                answer += committed.answer
+                results += committed.answer
                 ticket = committed.ticket or ticket
             yield
-        return Committed(answer, ticket)
+        return Committed(results, ticket)
 
     def create_partitions(
         self, topics: Sequence[GrownTopic], *, validate_only: bool = False
     ) -> Committed[CreatePartitionsResults]:
-        """Give topics more partitions. Raises `PolicyViolation` for a request that is too large as a whole."""
+        """Add partitions to topics. Raises `PolicyViolation` if the request has too many."""
         from ottla.broker.metadata.create_partitions import decide_create_partitions
 
         decision = decide_create_partitions(
@@ -370,7 +368,7 @@ class MetadataController:
             directory_id=self._identity.directory_id,
             is_closed=self.settings.values.is_closed,
         )
-        return self.commit(decision, validate_only=validate_only, takes_room=True)
+        return self.commit(decision, validate_only=validate_only, needs_space=True)
 
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
@@ -384,7 +382,7 @@ class MetadataController:
     def reassign_partitions(
         self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
     ) -> Committed[ReassignmentResults]:
-        """Change partitions' replicas. A leader epoch that was only raised in memory is recorded with it."""
+        """Change partitions' replicas, first recording any leader epoch that was raised only in memory."""
         from ottla.broker.metadata.reassign_partitions import decide_reassignments
 
         decision = decide_reassignments(
@@ -401,7 +399,7 @@ class MetadataController:
         return self.commit(decision)
 
     def assign_directory(self, partition: TopicPartition, directory_id: bytes) -> Committed[None]:
-        """Record that a log lies in another log directory now. Raises `KafkaStorageError`."""
+        """Record that a log moved to another log directory. Raises `KafkaStorageError`."""
         from ottla.broker.metadata.assign_directory import decide_assign_directory
 
         decision = decide_assign_directory(self._state, partition, directory_id)
@@ -411,7 +409,7 @@ class MetadataController:
         return self.commit(decision)
 
     def next_producer_id(self) -> Committed[int]:
-        """Hand out a producer id. Its ticket is that of the block, when that is new."""
+        """Allocate a producer id, with the ticket of its block if that is not durable yet."""
         producer_id = self._producer_ids.next_id()
         ticket = self._producer_ids_ticket
         if ticket is not None and ticket.is_durable:
@@ -419,55 +417,55 @@ class MetadataController:
         return Committed(producer_id, ticket)
 
     def write_leader_epoch(self, topic_id: TopicId, partition: int) -> Ticket | None:
-        """Record the leader epoch that this start gave a partition. Call it before the first append to the partition.
+        """Record the leader epoch raised at startup; call this before the partition's first append.
 
-        Returns None when it is recorded already.
+        Returns None if it is already recorded.
         """
         if not self._state.has_unwritten_epoch(topic_id, partition):
             return None
         recorded = self._state.recorded_partition(topic_id, partition)
         assert recorded is not None, "a raised epoch belongs to a partition"
-        return self._append(leadership_records(topic_id, recorded, self._identity.node_id), takes_room=True)
+        return self._append(leadership_records(topic_id, recorded, self._identity.node_id), needs_space=True)
 
     # -- append and replay ----------------------------------------------------------------------------------------
 
     def commit(
-        self, decision: Decision[AnswerT], *, validate_only: bool = False, takes_room: bool = False
-    ) -> Committed[AnswerT]:
-        """Append and replay what was decided on `view` just now, or with `validate_only` leave it at that.
+        self, decision: Decision[ResultT], *, validate_only: bool = False, needs_space: bool = False
+    ) -> Committed[ResultT]:
+        """Append and replay a decision made on the current `view`, unless `validate_only`.
 
-        What `takes_room`, as new topics do, is left alone on a full disk, so that there is room for deletions.
-        Raises `PolicyViolation` when there is something to append and nothing is written here, `KafkaStorageError`.
+        A change that `needs_space`, such as a new topic, fails on a full disk, which preserves the reserve for
+        deletions. Raises `KafkaStorageError`, or `PolicyViolation` in read-only mode.
         """
         if validate_only or not decision.records:
             return Committed(decision.answer, None)
         if self.is_read_only:
             raise refuse_change()
-        return self._commit(decision, takes_room=takes_room)
+        return self._commit(decision, needs_space=needs_space)
 
-    def _commit(self, decision: Decision[AnswerT], *, takes_room: bool = False) -> Committed[AnswerT]:
-        ticket = self._append(decision.records, takes_room=takes_room) if decision.records else None
+    def _commit(self, decision: Decision[ResultT], *, needs_space: bool = False) -> Committed[ResultT]:
+        ticket = self._append(decision.records, needs_space=needs_space) if decision.records else None
         return Committed(decision.answer, ticket)
 
-    def _append(self, records: Sequence[MetadataRecord], *, takes_room: bool = False) -> Ticket:
-        if takes_room and not self._store.has_room():
-            raise KafkaStorageError("The disk is full: topics can be deleted and settings changed, and nothing else.")
+    def _append(self, records: Sequence[MetadataRecord], *, needs_space: bool = False) -> Ticket:
+        if needs_space and not self._store.has_room():
+            raise KafkaStorageError("The disk is full: only topic deletions and config changes are accepted.")
         version = self._state.metadata_version
         values = [encode_record(record, version) for record in records]
         ticket = self._store.append(METADATA_SHARD, [StateRecord(None, value) for value in values], self._epoch)
         for value in values:
             self._state.replay(value)
-        self._announce()
+        self._notify_listener()
         if self._snapshot_timer is not None:
             self._snapshot_timer.note_append()
         if self._store.record_bytes_since_snapshot >= self._max_record_bytes:
             self._try_snapshot()
         return ticket
 
-    def _announce(self) -> None:
+    def _notify_listener(self) -> None:
         changes = self._state.take_changes()
         if changes.reconfigures_all:
-            self._take_settings()
+            self._apply_settings()
         if self._listener is None:
             return
         touched = self._state.topic_names() if changes.reconfigures_all else changes.reconfigured
@@ -476,7 +474,7 @@ class MetadataController:
         if created or changes.deleted or reconfigured:
             self._listener.on_topics_changed(created, changes.deleted, reconfigured)
 
-    def _take_settings(self) -> None:
+    def _apply_settings(self) -> None:
         self.settings.change(
             self._state.configs(ResourceType.BROKER, str(self._identity.node_id)),
             self._state.configs(ResourceType.BROKER, ""),
@@ -488,11 +486,11 @@ class MetadataController:
     def _try_snapshot(self) -> None:
         try:
             self.snapshot()
-        except OSError:  # what was appended stands without it; the next change or timer tries again
-            _log.exception("the metadata's snapshot cannot be written")
+        except OSError:  # the log still has the records; the next change or timer retries
+            _log.exception("the metadata snapshot cannot be written")
 
     def snapshot(self) -> None:
-        """Store the whole state, so that earlier records may go."""
+        """Write a snapshot, so that earlier records can be deleted."""
         self._store.snapshot(METADATA_SHARD, self._snapshot_records())
         if self._snapshot_timer is not None:
             self._snapshot_timer.note_snapshot()
@@ -503,7 +501,7 @@ class MetadataController:
     # -- ids ------------------------------------------------------------------------------------------------------
 
     def _new_topic_id(self) -> TopicId:
-        """A random id that is free, not reserved, and whose text form does not look like a command-line option."""
+        """Return an unused, unreserved random id whose text form does not start with a dash."""
         while True:
             topic_id = TopicId(self._random_uuid())
             is_taken = topic_id in (ZERO_TOPIC_ID, METADATA_TOPIC_ID) or self._state.topic_by_id(topic_id) is not None
@@ -512,6 +510,6 @@ class MetadataController:
 
     def _next_producer_id_block(self) -> ProducerIdBlock:
         decision = decide_producer_id_block(self._state, broker_epoch=self._broker_epoch)
-        committed = self._commit(decision, takes_room=True)
+        committed = self._commit(decision, needs_space=True)
         self._producer_ids_ticket = committed.ticket
         return committed.answer

@@ -1,7 +1,4 @@
-"""Deciding CreatePartitions: growing topics. They never shrink, and existing partitions never move.
-
-Pure. The checks come in Kafka's order.
-"""
+"""CreatePartitions. Topics never shrink, and existing partitions do not move."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ from ottla.errors import (
 
 @dataclass(frozen=True, slots=True)
 class GrownTopic:
-    """A topic that shall have `count` partitions. `assignments` has the brokers of each new one; None: our choice."""
+    """A topic to grow to `count` partitions, optionally with the replicas of each new one."""
 
     name: str
     count: int
@@ -40,15 +37,15 @@ CreatePartitionsResults = Mapping[str, KafkaError | None]
 def decide_create_partitions(
     view: MetadataView, topics: Sequence[GrownTopic], *, directory_id: bytes, is_closed: bool = False
 ) -> Decision[CreatePartitionsResults]:
-    """Decide a whole request. The answer has None where a topic grows.
+    """Return the records and one result per topic, None for success.
 
-    `is_closed` when none of this broker's log directories takes new partitions.
-    Raises `PolicyViolation` when it asks for too many partitions at once.
+    `is_closed` means that all of this broker's log directories are cordoned. Raises `PolicyViolation` if the request
+    has too many partitions.
     """
     counts = Counter(topic.name for topic in topics)
     _check_total_partitions(view, [topic for topic in topics if counts[topic.name] == 1])
     candidates = Candidates.of(view, is_closed=is_closed)
-    answer: dict[str, KafkaError | None] = {}
+    results: dict[str, KafkaError | None] = {}
     records: list[MetadataRecord] = []
     for topic in topics:
         try:
@@ -56,19 +53,19 @@ def decide_create_partitions(
                 raise InvalidRequest(f"The request names the topic {topic.name} more than once.")
             records += _grow(view, topic, candidates, directory_id)
         except KafkaError as error:
-            answer[topic.name] = error
+            results[topic.name] = error
         else:
-            answer[topic.name] = None
-    return Decision(records, answer)
+            results[topic.name] = None
+    return Decision(records, results)
 
 
 def _check_total_partitions(view: MetadataView, topics: Sequence[GrownTopic]) -> None:
-    """Takes the topics that are named once. Those that are not there do not count, whatever is asked for them."""
+    """Check the number of added partitions, ignoring unknown topics."""
     total = 0
-    for asked in topics:
-        topic = view.topic(asked.name)
+    for requested in topics:
+        topic = view.topic(requested.name)
         if topic is not None:
-            total += max(asked.count - len(topic.partitions), 0)
+            total += max(requested.count - len(topic.partitions), 0)
     if total > MAX_PARTITIONS_PER_REQUEST:
         raise PolicyViolation("Excessively large number of additional partitions per request.")
 

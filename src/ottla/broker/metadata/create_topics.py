@@ -1,8 +1,7 @@
-"""Deciding CreateTopics, and which topics are created unasked.
+"""CreateTopics. Each topic succeeds or fails independently.
 
-Pure: image and values in, records and one answer per topic out. The checks come in Kafka's order: the whole request's
-size, names named twice, the metadata topic's name, illegal and colliding names, existing topics, settings, then
-partitions and replicas. A topic whose row fails changes nothing for the others.
+Checks run in Kafka's order: request size, duplicate names, the metadata topic's name, illegal and colliding names,
+existing topics, configs, then partitions and replicas.
 """
 
 from __future__ import annotations
@@ -34,15 +33,15 @@ from ottla.errors import (
 from ottla.model import METADATA_TOPIC, TopicId
 
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
-"""Kafka refuses larger requests whole (POLICY_VIOLATION), so that one batch of records never grows without bound."""
+"""Kafka rejects larger requests with POLICY_VIOLATION, which bounds the size of a metadata batch."""
 
-NAMES_A_STEP: Final = 64
+NAMES_PER_STEP: Final = 64
 
 USE_DEFAULT: Final = -1
 
 
 class NewTopic(NamedTuple):
-    """A topic that is asked for. Counts of -1 mean the broker's default; `assignments` are (partition, brokers)."""
+    """A topic to create. A count of -1 selects the broker's default; `assignments` are (partition, brokers)."""
 
     name: str
     num_partitions: int = USE_DEFAULT
@@ -62,13 +61,13 @@ class CreatedTopic(NamedTuple):
 
 
 class TopicPlacement(NamedTuple):
-    """What a new topic gets where the request says nothing, and the log directory that it goes to."""
+    """The defaults and log directory for new topics."""
 
     num_partitions: int
     replication_factor: int
     directory_id: bytes
     is_closed: bool = False
-    """True when none of this broker's log directories takes new partitions."""
+    """Whether all of this broker's log directories are cordoned."""
 
 
 CreateTopicsResults = Mapping[str, CreatedTopic | KafkaError]
@@ -83,62 +82,62 @@ def decide_create_topics(
     new_topic_id: Callable[[], TopicId],
     companions: Container[str] = (),
 ) -> Decision[CreateTopicsResults]:
-    """Decide a whole request; `validate_only` is the caller's matter, who then leaves the records alone.
+    """Return the records and one result per topic.
 
-    `companions` are the other topics of a request that is decided in parts: names may collide with theirs.
-    Raises `PolicyViolation` when it asks for too many partitions at once.
+    `companions` are the other topics of a split request, with which names may collide. Raises `PolicyViolation` if the
+    request has too many partitions.
     """
     check_total(sum(partitions_of(topic, placement) for topic in topics))
     counts = Counter(topic.name for topic in topics)
-    answer: dict[str, CreatedTopic | KafkaError] = {}
+    results: dict[str, CreatedTopic | KafkaError] = {}
     records: list[MetadataRecord] = []
     for topic in topics:
-        if topic.name in answer:
+        if topic.name in results:
             continue
         try:
             if counts[topic.name] > 1:
-                raise _repeated(topic.name)
+                raise _duplicate_error(topic.name)
             _check_name(view, topic.name, companions)
             created, topic_records = _create_topic(view, topic, placement, check_configs, new_topic_id())
         except KafkaError as error:
-            answer[topic.name] = error
+            results[topic.name] = error
         else:
-            answer[topic.name] = created
+            results[topic.name] = created
             records += topic_records
-    return Decision(records, answer)
+    return Decision(records, results)
 
 
 def name_errors(view: MetadataView, topics: Sequence[NewTopic]) -> Steps[dict[str, KafkaError | None]]:
-    """Return what is wrong with each name of a request, in their order. Goes in steps."""
+    """Validate the topic names of a request, in order."""
     counts = Counter(topic.name for topic in topics)
     errors: dict[str, KafkaError | None] = {}
     for name, count in counts.items():
         try:
             if count > 1:
-                raise _repeated(name)
+                raise _duplicate_error(name)
             _check_name(view, name)
         except KafkaError as error:
             errors[name] = error
         else:
             errors[name] = None
-        if len(errors) % NAMES_A_STEP == 0:
+        if len(errors) % NAMES_PER_STEP == 0:
             yield
     return errors
 
 
-def _repeated(name: str) -> KafkaError:
+def _duplicate_error(name: str) -> KafkaError:
     return InvalidRequest(f"The request names the topic {name} more than once.")
 
 
 def partitions_of(topic: NewTopic, placement: TopicPlacement) -> int:
-    """Return how many partitions are asked for."""
+    """Return the requested number of partitions."""
     if topic.assignments:
         return len(topic.assignments)
     return placement.num_partitions if topic.num_partitions == USE_DEFAULT else topic.num_partitions
 
 
 def check_total(partitions: int) -> None:
-    """Raise `PolicyViolation` when a request asks for so many partitions at once."""
+    """Raise `PolicyViolation` if `partitions` exceeds the limit for one request."""
     if partitions > MAX_PARTITIONS_PER_REQUEST:
         raise PolicyViolation("Excessively large number of partitions per request.")
 
@@ -148,9 +147,9 @@ def _check_name(view: MetadataView, name: str, companions: Container[str] = ()) 
     if name == METADATA_TOPIC:
         raise InvalidRequest(f"Creation of internal topic {METADATA_TOPIC} is prohibited.")
     check_topic_name(name)
-    rivals = [rival for rival in view.colliding_topics(name) if rival not in companions]
-    if rivals:
-        raise InvalidTopicException(f"Topic '{name}' collides with existing topic: {', '.join(rivals)}")
+    collisions = [other for other in view.colliding_topics(name) if other not in companions]
+    if collisions:
+        raise InvalidTopicException(f"Topic '{name}' collides with existing topic: {', '.join(collisions)}")
     if view.topic(name) is not None:
         raise TopicAlreadyExists(f"Topic '{name}' already exists.")
 

@@ -1,7 +1,4 @@
-"""What a decision hands back, and what the controller makes of it.
-
-Deciding code reads the image and values and returns a `Decision`; only the controller appends and replays.
-"""
+"""The outcome of a metadata decision, before and after the controller appends it."""
 
 from __future__ import annotations
 
@@ -11,18 +8,18 @@ from typing import Generic, NamedTuple, TypeVar
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.engine import Ticket
 
-AnswerT = TypeVar("AnswerT")
+ResultT = TypeVar("ResultT")
 
 
-class Decision(NamedTuple, Generic[AnswerT]):
-    """Records to append as one batch (none: nothing changes), and the answer once they are durable."""
+class Decision(NamedTuple, Generic[ResultT]):
+    """Records to append as one batch, possibly none, and the result to return once they are durable."""
 
     records: Sequence[MetadataRecord]
-    answer: AnswerT
+    answer: ResultT
 
 
-class Committed(NamedTuple, Generic[AnswerT]):
-    """A decision that was appended and replayed. The answer may leave when `ticket` is durable; None: at once."""
+class Committed(NamedTuple, Generic[ResultT]):
+    """An appended and replayed decision. The response waits for `ticket`, if there is one."""
 
-    answer: AnswerT
+    answer: ResultT
     ticket: Ticket | None

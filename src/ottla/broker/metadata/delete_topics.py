@@ -1,7 +1,4 @@
-"""Deciding DeleteTopics: by name or by id, each row on its own.
-
-Pure. A topic's settings go with its record; its partitions' files are the broker's matter.
-"""
+"""DeleteTopics, by name or id. Replay removes a topic's configs, and the broker deletes its files."""
 
 from __future__ import annotations
 
@@ -15,22 +12,22 @@ from ottla.broker.runtime.time_slices import Steps, at_once
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicId, format_uuid
 
-REFERENCES_A_STEP: Final = 256
+REFERENCES_PER_STEP: Final = 256
 
 
 class TopicReference(NamedTuple):
-    """A topic by name, by id, or, from a confused client, by both or neither."""
+    """A topic name or id. An invalid request may give both or neither."""
 
     name: str | None = None
     topic_id: TopicId = ZERO_TOPIC_ID
 
 
 NamedTopic = tuple[TopicReference, KafkaError | None]
-"""What a request names, and what is wrong with how it does."""
+"""A reference and its validation error, if any."""
 
 
 class DeletedTopic(NamedTuple):
-    """One row of the answer: the topic as far as it is known, and what went wrong, if anything did."""
+    """The result for one topic, with as much of its identity as is known."""
 
     name: str | None
     topic_id: TopicId
@@ -38,26 +35,26 @@ class DeletedTopic(NamedTuple):
 
 
 def decide_delete_topics(view: MetadataView, references: Sequence[TopicReference]) -> Decision[list[DeletedTopic]]:
-    """Decide a whole request. A topic that is named twice, by name or id, is not deleted, and has one row."""
-    return decide_each(view, at_once(named_once(view, references)))
+    """Return the records and one result per topic. A topic listed twice, by name or id, is not deleted."""
+    return decide_each(view, at_once(deduplicate(view, references)))
 
 
-def decide_each(view: MetadataView, asked: Iterable[NamedTopic]) -> Decision[list[DeletedTopic]]:
-    """Decide a request, or a part of it, whose topics are named once."""
-    answer: list[DeletedTopic] = []
+def decide_each(view: MetadataView, requested: Iterable[NamedTopic]) -> Decision[list[DeletedTopic]]:
+    """Decide the deletion of deduplicated references."""
+    results: list[DeletedTopic] = []
     records: list[MetadataRecord] = []
-    for reference, error in asked:
+    for reference, error in requested:
         topic = None if error is not None else find_topic(view, reference)
         if topic is None:
-            answer.append(DeletedTopic(reference.name, reference.topic_id, error or _unknown(reference)))
+            results.append(DeletedTopic(reference.name, reference.topic_id, error or _unknown(reference)))
         else:
-            answer.append(DeletedTopic(topic.name, topic.topic_id))
+            results.append(DeletedTopic(topic.name, topic.topic_id))
             records.append(RemoveTopicRecord(topic_id=topic.topic_id))
-    return Decision(records, answer)
+    return Decision(records, results)
 
 
 def reference_error(reference: TopicReference) -> KafkaError | None:
-    """Return why a reference names no topic at all, None when it does."""
+    """Return an error unless the reference has exactly one of name and id."""
     if reference.name is None and reference.topic_id == ZERO_TOPIC_ID:
         return InvalidRequest("Neither a topic's name nor its id was given.")
     if reference.name is not None and reference.topic_id != ZERO_TOPIC_ID:
@@ -65,23 +62,20 @@ def reference_error(reference: TopicReference) -> KafkaError | None:
     return None
 
 
-def named_once(view: MetadataView, references: Sequence[TopicReference]) -> Steps[list[NamedTopic]]:
-    """Return what names no topic, then each topic once: as it was named, or with all its names and the error for that.
-
-    That is an order of the answer. Goes in steps.
-    """
-    refused: list[NamedTopic] = []
+def deduplicate(view: MetadataView, references: Sequence[TopicReference]) -> Steps[list[NamedTopic]]:
+    """Return the invalid references, then each topic once, with an error if it was listed repeatedly."""
+    invalid: list[NamedTopic] = []
     groups: dict[object, list[TopicReference]] = {}
     for number, reference in enumerate(references, 1):
         error = reference_error(reference)
         if error is not None:
-            refused.append((reference, error))
+            invalid.append((reference, error))
         else:
             topic = find_topic(view, reference)
             groups.setdefault(reference if topic is None else topic.topic_id, []).append(reference)
-        if number % REFERENCES_A_STEP == 0:
+        if number % REFERENCES_PER_STEP == 0:
             yield
-    return refused + [_merged(group) for group in groups.values()]
+    return invalid + [_merged(group) for group in groups.values()]
 
 
 def _merged(group: Sequence[TopicReference]) -> NamedTopic:

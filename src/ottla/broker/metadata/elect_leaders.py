@@ -1,7 +1,4 @@
-"""Deciding ElectLeaders (KIP-183, KIP-460): there is one broker, and it leads whatever it has a replica of.
-
-Pure. So an election never changes anything: either the right leader is in place, or nobody could take over.
-"""
+"""ElectLeaders (KIP-183, KIP-460). A single broker leads all its replicas, so an election changes nothing."""
 
 from __future__ import annotations
 
@@ -20,18 +17,18 @@ from ottla.errors import (
 
 
 class ElectionType(IntEnum):
-    """Who shall lead: the first replica, or anybody at the price of records; the number is the one on the wire."""
+    """The election type, by wire code."""
 
     PREFERRED = 0
     UNCLEAN = 1
 
 
 def check_election_type(election_type: int) -> ElectionType:
-    """Return the election that is meant. Raises `InvalidRequest`."""
+    """Parse an election type. Raises `InvalidRequest`."""
     try:
         return ElectionType(election_type)
     except ValueError:
-        raise InvalidRequest(f"There is no election type {election_type}.") from None
+        raise InvalidRequest(f"Unknown election type {election_type}.") from None
 
 
 def decide_election(view: MetadataView, election: ElectionType, topic: str, partition: int) -> KafkaError:
@@ -48,7 +45,7 @@ def decide_election(view: MetadataView, election: ElectionType, topic: str, part
 
 
 def elections_needed(view: MetadataView, election: ElectionType) -> Iterable[tuple[str, list[tuple[int, KafkaError]]]]:
-    """Yield every topic with its partitions that should have another leader and cannot."""
+    """Yield every topic with the partitions that need a new leader but cannot get one."""
     for topic in view.topics():
         outcomes = [
             (one.partition, decide_election(view, election, topic.name, one.partition)) for one in topic.partitions

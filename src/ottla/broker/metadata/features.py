@@ -1,7 +1,6 @@
-"""Finalized features: which levels this broker can keep, and which record version belongs to which metadata.version.
+"""Supported feature levels, and the record versions for each metadata.version.
 
-Decides what a directory's feature levels allow; who announces them to clients is the dialect's matter. Levels and
-record versions are those of Kafka 4.4.0, read from the directories that it wrote.
+The values are those found in directories written by Kafka 4.4.0.
 """
 
 from __future__ import annotations
@@ -15,9 +14,9 @@ ELIGIBLE_LEADER_REPLICAS: Final = "eligible.leader.replicas.version"
 KRAFT_VERSION: Final = "kraft.version"
 
 ELIGIBLE_LEADER_REPLICAS_METADATA_VERSION: Final = 23
-"""The level from which on partitions can have eligible leader replicas (4.0-IV1)."""
+"""The first level with eligible leader replicas (4.0-IV1)."""
 SCRAM_METADATA_VERSION: Final = 11
-"""The level from which on users can stand in the metadata (3.5-IV2)."""
+"""The first level with SCRAM credentials (3.5-IV2)."""
 
 # The levels of metadata.version at which a record gained a version.
 _BROKER_MIGRATION: Final = 8  # 3.4-IV0
@@ -26,7 +25,7 @@ _CORDONED_LOG_DIRS: Final = 30  # 4.3-IV0
 
 
 class FeatureRange(NamedTuple):
-    """The levels of one feature that we can keep, both ends included."""
+    """The supported levels of a feature, inclusive."""
 
     min_level: int
     max_level: int
@@ -54,7 +53,7 @@ FORMAT_LEVELS: Final[Mapping[str, int]] = MappingProxyType(
         "transaction.version": 2,
     }
 )
-"""What a new directory is formatted with, in the order in which Kafka's format writes it."""
+"""The levels of a new directory, in the order in which Kafka writes them."""
 
 
 def register_broker_version(metadata_version: int) -> int:
@@ -67,7 +66,7 @@ def register_broker_version(metadata_version: int) -> int:
 
 
 def partition_version(metadata_version: int) -> int:
-    """Version of PartitionRecord and of PartitionChangeRecord to write; they moved together."""
+    """Version of PartitionRecord and PartitionChangeRecord to write."""
     if metadata_version >= ELIGIBLE_LEADER_REPLICAS_METADATA_VERSION:
         return 2
     return 1 if metadata_version >= _DIRECTORY_ASSIGNMENT else 0

@@ -1,7 +1,7 @@
-"""The read side of the cluster's metadata: topics, partitions, configs, brokers, features.
+"""The read side of the cluster's metadata.
 
-Frozen values. `MetadataImage` is a live view of the state machine: every answer is as of the last replayed record, and
-what it returned stays as it was. Names are resolved in one dictionary lookup, since every Produce and Fetch asks.
+`MetadataView` reflects the last replayed record, and returns immutable images. Resolving a topic takes one dictionary
+lookup, because every Produce and Fetch does it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ ConfigResourceType = ResourceType
 
 
 class PartitionImage(NamedTuple):
-    """One partition: who has it, who leads it, and how often that changed. `leader` is -1 when there is none."""
+    """A partition's replicas, leader and epochs. `leader` is -1 if there is none."""
 
     partition: int
     leader: int
@@ -39,7 +39,7 @@ class PartitionImage(NamedTuple):
 
 
 class TopicImage(NamedTuple):
-    """One topic with its partitions in order and the settings made on the topic itself."""
+    """A topic with its partitions, in order, and its config overrides."""
 
     name: str
     topic_id: TopicId
@@ -51,12 +51,12 @@ class TopicImage(NamedTuple):
         return self.name in INTERNAL_TOPICS
 
     def find_partition(self, partition: int) -> PartitionImage | None:
-        """Return the partition of this number, None when there is none. Numbers always run from 0."""
+        """Return the partition with this index, or None."""
         return self.partitions[partition] if 0 <= partition < len(self.partitions) else None
 
 
 class ListenerImage(NamedTuple):
-    """An address at which a broker said it can be reached."""
+    """An advertised listener of a broker."""
 
     name: str
     host: str
@@ -78,7 +78,7 @@ class BrokerImage(NamedTuple):
 
 
 class MetadataView(Protocol):
-    """What deciding code and the rest of the broker may ask of the metadata."""
+    """Read access to the current metadata."""
 
     @property
     def cluster_id(self) -> str: ...
@@ -104,7 +104,7 @@ class MetadataView(Protocol):
         """Names of existing topics that differ from `name` only in `.` and `_`."""
 
     def configs(self, resource_type: ResourceType, name: str) -> Mapping[str, str]:
-        """Settings made on one resource. Broker name "" holds the defaults of all brokers."""
+        """The config overrides of a resource. The broker name "" holds the cluster-wide defaults."""
 
     def config_resources(self, resource_type: ResourceType) -> Iterable[str]:
         """Names of the resources of a type that have settings."""
@@ -114,7 +114,7 @@ class MetadataView(Protocol):
     def broker(self, node_id: int) -> BrokerImage | None: ...
 
     def controllers(self) -> Iterable[int]:
-        """Node ids of the registered controllers. This broker controls itself and is not registered as such."""
+        """Node ids of the registered controllers. Ottla does not register as one."""
 
     @property
     def client_quotas(self) -> ClientQuotas: ...
@@ -127,4 +127,4 @@ class MetadataView(Protocol):
 
     @property
     def next_producer_id(self) -> int:
-        """First producer id that no block was given out for."""
+        """The first producer id that is not in an allocated block."""

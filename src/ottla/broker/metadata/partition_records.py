@@ -1,7 +1,4 @@
-"""From partition records to images and back: what a change does to a partition, and what a start does to its epoch.
-
-Pure; `state` and the decisions share it.
-"""
+"""Conversions between partition records and partition images."""
 
 from __future__ import annotations
 
@@ -16,16 +13,16 @@ NO_LEADER_CHANGE: Final = -2
 _NO_STATE_CHANGE: Final = -1
 
 
-def raises_at_start(partition: PartitionImage) -> int:
-    """By how much a start raises this partition's leader epoch.
+def startup_epoch_increment(partition: PartitionImage) -> int:
+    """Return how much startup raises the partition's leader epoch.
 
-    Kafka counts two changes, from its leader to none and back; after a clean stop the first is in the log already.
+    Kafka counts two changes, to no leader and back. After its clean shutdown the first is already in the log.
     """
     return 1 if partition.leader == NO_LEADER else 2
 
 
 def changed_partition(partition: PartitionImage, record: PartitionChangeRecord) -> PartitionImage:
-    """Return `partition` with what `record` changes. Naming a leader, even the same one, raises the leader epoch."""
+    """Apply a change record. Setting a leader, even the same one, raises the leader epoch."""
 
     def kept(new: Sequence[Any] | None, old: tuple[Any, ...]) -> tuple[Any, ...]:
         return old if new is None else tuple(new)
@@ -49,7 +46,7 @@ def changed_partition(partition: PartitionImage, record: PartitionChangeRecord) 
 
 
 def partition_record(topic_id: TopicId, partition: PartitionImage) -> PartitionRecord:
-    """Return the record that makes this partition."""
+    """Return the record that creates this partition."""
     return PartitionRecord(
         partition_id=partition.partition,
         topic_id=topic_id,

@@ -1,8 +1,4 @@
-"""Where the partitions of a topic go: on the brokers that are asked for, or on this one.
-
-Decides assignments only. There is one live broker, so a replication factor above one cannot be had, and a manual
-assignment may name nobody else; the checks are Kafka's, in its order.
-"""
+"""Replica placement for new partitions, and validation of manual assignments."""
 
 from __future__ import annotations
 
@@ -14,14 +10,14 @@ from ottla.errors import InvalidReplicaAssignment, InvalidReplicationFactor
 
 
 class Candidates(NamedTuple):
-    """Brokers that may be replicas: all `live` ones but those that are `closed`, as no log directory takes more."""
+    """The `live` brokers, and those that are `closed` to new replicas because their log directories are cordoned."""
 
     live: frozenset[int]
     closed: frozenset[int]
 
     @classmethod
     def of(cls, view: MetadataView, *, is_closed: bool) -> Self:
-        """Return those of a cluster; `is_closed` tells of this broker, and it is the only one that can."""
+        """Return the cluster's candidates. `is_closed` refers to this broker; it is unknown for others."""
         live = frozenset(broker.node_id for broker in view.brokers() if not broker.is_fenced)
         return cls(live, frozenset({view.node_id} if is_closed else ()))
 
@@ -66,7 +62,7 @@ def place_replicas(replication_factor: int, candidates: Candidates) -> tuple[int
 
 
 def new_partition(partition: int, replicas: Sequence[int], directory_id: bytes) -> PartitionImage:
-    """Return a partition as it is made: led by its first replica, all of them in sync, epochs at 0."""
+    """Return a new partition: led by its first replica, with all replicas in sync and both epochs at 0."""
     return PartitionImage(
         partition=partition,
         leader=replicas[0],

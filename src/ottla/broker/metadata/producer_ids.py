@@ -1,6 +1,6 @@
-"""Producer ids: handed out one by one from blocks of 1,000 that are recorded before they are used.
+"""Producer id allocation, from blocks of 1,000 that are recorded before use.
 
-A block that was begun and not finished when the broker stopped is never returned to: ids may be lost, not repeated.
+The rest of a block is skipped after a restart, so an id is never reused.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ class ProducerIdBlock(NamedTuple):
 
 
 def decide_producer_id_block(view: MetadataView, *, broker_epoch: int) -> Decision[ProducerIdBlock]:
-    """Give this broker the next block."""
+    """Allocate the next block to this broker."""
     first_id = view.next_producer_id
     if first_id > _LAST_PRODUCER_ID - PRODUCER_IDS_PER_BLOCK:
-        raise UnknownServerError("All producer ids that 64 bits allow have been given out.")
+        raise UnknownServerError("The 64-bit range of producer ids is exhausted.")
     block = ProducerIdBlock(first_id, first_id + PRODUCER_IDS_PER_BLOCK)
     record = ProducerIdsRecord(broker_id=view.node_id, broker_epoch=broker_epoch, next_producer_id=block.end_id)
     return Decision([record], block)
 
 
 class ProducerIds:
-    """Hands out this broker's producer ids. `next_block` records and returns a new block when one is used up."""
+    """Allocates this broker's producer ids. `next_block` records and returns a new block."""
 
     __slots__ = ("_end_id", "_next_block", "_next_id")
 
@@ -44,7 +44,7 @@ class ProducerIds:
         self._next_id = self._end_id = 0
 
     def next_id(self) -> int:
-        """Return an id that no producer of this cluster ever had."""
+        """Return an id that is unique in the cluster."""
         if self._next_id == self._end_id:
             self._next_id, self._end_id = self._next_block()
         producer_id = self._next_id

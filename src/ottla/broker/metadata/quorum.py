@@ -1,8 +1,4 @@
-"""The metadata quorum as clients see it (KIP-595, KIP-853): one voter, which is this node, and no way to have more.
-
-Decides what DescribeQuorum shows and why voters are neither added nor removed. Who votes stands in the log's control
-records, which the store keeps.
-"""
+"""The metadata quorum as reported to clients (KIP-595, KIP-853). This node is the only voter, permanently."""
 
 from __future__ import annotations
 
@@ -23,7 +19,7 @@ NO_DIRECTORY = bytes(ZERO_TOPIC_ID)
 
 
 class QuorumListener(NamedTuple):
-    """Where a voter is reached by others of the quorum."""
+    """A voter's controller endpoint."""
 
     name: str
     host: str
@@ -31,7 +27,7 @@ class QuorumListener(NamedTuple):
 
 
 class Voter(NamedTuple):
-    """A voter, the directory that it votes from, and where it listens for the quorum."""
+    """A voter with its directory id and controller endpoints."""
 
     node_id: int
     directory_id: bytes
@@ -48,26 +44,28 @@ class QuorumImage(NamedTuple):
     voter: Voter
 
 
-def refuse_new_voter(quorum: QuorumImage, cluster_id: str, asked_cluster_id: str | None, voter: Voter) -> KafkaError:
-    """Return why a voter is not added. Kafka reaches for the new voter first; we never find anybody."""
-    if asked_cluster_id is not None and asked_cluster_id != cluster_id:
-        return InconsistentClusterId(f"This is the cluster {cluster_id}.")
+def refuse_new_voter(quorum: QuorumImage, cluster_id: str, request_cluster_id: str | None, voter: Voter) -> KafkaError:
+    """Return the error for AddRaftVoter. A valid request times out, as in Kafka when the voter is unreachable."""
+    if request_cluster_id is not None and request_cluster_id != cluster_id:
+        return InconsistentClusterId(f"The request has cluster id {request_cluster_id}, expected {cluster_id}.")
     if voter.node_id < 0 or voter.directory_id == NO_DIRECTORY:
         return InvalidRequest("The request names no voter.")
     if not {one.name for one in quorum.voter.listeners} <= {one.name for one in voter.listeners}:
-        return InvalidRequest("The request does not say where the voter listens for the quorum.")
+        return InvalidRequest("The request lacks the voter's controller listener.")
     if voter.node_id == quorum.voter.node_id:
         return DuplicateVoter(f"{voter.node_id} is a voter already.")
-    return RequestTimedOut("This node votes alone and reaches no other.")
+    return RequestTimedOut("Ottla has no Raft quorum, so voters cannot be added.")
 
 
 def refuse_voter_removal(
-    quorum: QuorumImage, cluster_id: str, asked_cluster_id: str | None, node_id: int, directory_id: bytes
+    quorum: QuorumImage, cluster_id: str, request_cluster_id: str | None, node_id: int, directory_id: bytes
 ) -> KafkaError:
-    """Return why a voter is not removed: it is none, or the only one."""
-    if asked_cluster_id is not None and asked_cluster_id != cluster_id:
-        return InconsistentClusterId(f"This is the cluster {cluster_id}.")
+    """Return the error for RemoveRaftVoter: the voter is unknown or the only one."""
+    if request_cluster_id is not None and request_cluster_id != cluster_id:
+        return InconsistentClusterId(f"The request has cluster id {request_cluster_id}, expected {cluster_id}.")
     if node_id < 0 or directory_id == NO_DIRECTORY:
         return InvalidRequest("The request names no voter.")
     only = f"{quorum.voter.node_id} (directory {format_uuid(quorum.voter.directory_id)})"
-    return VoterNotFound(f"{node_id} (directory {format_uuid(directory_id)}) cannot go; the only voter is {only}.")
+    return VoterNotFound(
+        f"{node_id} (directory {format_uuid(directory_id)}) cannot be removed; the only voter is {only}."
+    )

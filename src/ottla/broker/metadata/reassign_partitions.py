@@ -1,7 +1,6 @@
-"""Deciding AlterPartitionReassignments (KIP-455): which brokers shall have a partition's replicas.
+"""AlterPartitionReassignments (KIP-455).
 
-Pure. There is one live broker, so a partition that it has stays where it is, and at most loses replicas on brokers that
-are gone (in a directory that came from a larger cluster). The checks come in Kafka's order.
+A single broker can only drop replicas on other brokers, which a directory from a larger cluster may list.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from ottla.model import TopicId
 
 
 class Reassignment(NamedTuple):
-    """A partition and the brokers that shall have it; None takes back a reassignment that is under way."""
+    """A partition and its target replicas; None cancels an ongoing reassignment."""
 
     topic: str
     partition: int
@@ -41,54 +40,54 @@ def decide_reassignments(
     allow_replication_factor_change: bool,
     is_closed: bool = False,
 ) -> Decision[ReassignmentResults]:
-    """Decide a whole request. The answer has one entry for each reassignment, in their order: None where it is done.
+    """Return the records and one result per reassignment, in order, None for success.
 
-    `is_closed` when none of this broker's log directories takes new partitions.
+    `is_closed` means that all of this broker's log directories are cordoned.
     """
     candidates = Candidates.of(view, is_closed=is_closed)
-    answer: list[KafkaError | None] = []
+    results: list[KafkaError | None] = []
     records: list[MetadataRecord] = []
-    for asked in reassignments:
+    for requested in reassignments:
         try:
-            topic_id, partition = _find(view, asked)
-            if asked.replicas is None:
+            topic_id, partition = _find(view, requested)
+            if requested.replicas is None:
                 target = _replicas_before(partition)
             else:
-                check_assignment(asked.replicas, candidates, None)
-                target = asked.replicas
+                check_assignment(requested.replicas, candidates, None)
+                target = requested.replicas
             if not allow_replication_factor_change and len(target) != len(partition.replicas):
-                raise InvalidReplicationFactor("The request does not allow another number of replicas.")
+                raise InvalidReplicationFactor("The request does not allow changing the replication factor.")
             records += _reduce(topic_id, partition, target, view.node_id)
         except KafkaError as error:
-            answer.append(error)
+            results.append(error)
         else:
-            answer.append(None)
-    return Decision(records, answer)
+            results.append(None)
+    return Decision(records, results)
 
 
-def _find(view: MetadataView, asked: Reassignment) -> tuple[TopicId, PartitionImage]:
-    topic = view.topic(asked.topic)
+def _find(view: MetadataView, requested: Reassignment) -> tuple[TopicId, PartitionImage]:
+    topic = view.topic(requested.topic)
     if topic is None:
-        raise UnknownTopicOrPartition(f"There is no topic '{asked.topic}'.")
-    partition = topic.find_partition(asked.partition)
+        raise UnknownTopicOrPartition(f"There is no topic '{requested.topic}'.")
+    partition = topic.find_partition(requested.partition)
     if partition is None:
-        raise UnknownTopicOrPartition(f"There is no partition {asked.topic}-{asked.partition}.")
+        raise UnknownTopicOrPartition(f"There is no partition {requested.topic}-{requested.partition}.")
     return topic.topic_id, partition
 
 
 def _replicas_before(partition: PartitionImage) -> Sequence[int]:
-    """Return the replicas that a partition had before a reassignment that is still under way."""
+    """Return the replicas that a partition had before its ongoing reassignment."""
     if not partition.adding_replicas and not partition.removing_replicas:
         raise NoReassignmentInProgress
     return [node_id for node_id in partition.replicas if node_id not in partition.adding_replicas]
 
 
 def _reduce(topic_id: TopicId, partition: PartitionImage, target: Sequence[int], node_id: int) -> list[MetadataRecord]:
-    """Return what leaves a partition with no replicas but `target`, this broker's among them."""
+    """Return the records that reduce the replicas to `target`, which must include this broker."""
     if tuple(target) == partition.replicas and not partition.adding_replicas and not partition.removing_replicas:
         return []
     if node_id not in target or not set(target) <= set(partition.replicas):
-        raise InvalidReplicaAssignment("This broker has no replica, and nobody is there from whom it could get one.")
+        raise InvalidReplicaAssignment("This broker has no replica, and no live broker can supply one.")
     where = dict(zip(partition.replicas, partition.directories, strict=False))
     return [
         PartitionChangeRecord(

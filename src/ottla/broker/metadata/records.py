@@ -1,8 +1,7 @@
-"""The records of `__cluster_metadata`: names for their messages, and the version to write each of them in.
+"""The record classes of `__cluster_metadata`, and the version in which each is written.
 
-One place for the rest of the room to import them from. Bytes have Kafka's frame in front (frame version 1, record type,
-version, as varints). Which versions may be written depends on the finalized metadata.version, since a cluster that was
-formatted at an older level must stay readable for that level.
+A record starts with three varints: frame version 1, record type and version. The version depends on the finalized
+metadata.version, so that the log stays readable at that level.
 """
 
 from __future__ import annotations
@@ -89,9 +88,9 @@ _BROKER_DIRECTORIES: Final = 3
 
 
 def encode_record(record: MetadataRecord, metadata_version: int) -> bytes:
-    """Return a record's bytes with its frame, in the newest version that `metadata_version` allows.
+    """Encode a record in the newest version that `metadata_version` allows.
 
-    Log directories are left out where that version does not know them yet, as Kafka does.
+    As in Kafka, log directories are omitted in versions that lack them.
     """
     version = _record_version(record, metadata_version)
     if isinstance(record, PartitionRecord) and version < _PARTITION_DIRECTORIES:

@@ -1,10 +1,10 @@
-"""When a directory's metadata must not be opened by this version."""
+"""The error for metadata that this version cannot load."""
 
 from __future__ import annotations
 
 
 class MetadataRefused(Exception):
-    """The metadata holds what we cannot keep: a newer feature level, an unknown record, or a contradiction.
+    """The metadata has an unsupported feature level, an unknown record or an inconsistency.
 
-    Raised while loading, before anything was written. The message is for the person who started the broker.
+    Raised while loading, before anything is written. The message is for the operator.
     """

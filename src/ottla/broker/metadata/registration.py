@@ -1,7 +1,7 @@
-"""What a broker writes about itself: the first records of a new cluster, and its registration at each start.
+"""The bootstrap records of a new cluster, and a broker's registration at startup.
 
-Pure. The records and their order are those of Kafka 4.4 on one node, where they say something: a bootstrap transaction
-with the feature levels, a registration that is fenced, and the change that unfences it once everything is loaded.
+The order is that of a single Kafka 4.4 node: a transaction with the feature levels, a fenced registration, then the
+change that unfences it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ottla.broker.metadata.create_topics import config_records
 from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS, FORMAT_LEVELS, SUPPORTED_FEATURES
 from ottla.broker.metadata.image import ListenerImage, PartitionImage
-from ottla.broker.metadata.partition_records import raises_at_start
+from ottla.broker.metadata.partition_records import startup_epoch_increment
 from ottla.broker.metadata.records import (
     BeginTransactionRecord,
     BrokerEndpoint,
@@ -29,7 +29,7 @@ from ottla.model import TopicId
 
 
 class BrokerIdentity(NamedTuple):
-    """Who this broker is, in this cluster, on this disk and in this run. Ids are 16 bytes."""
+    """The identity of this broker process. Directory and incarnation ids are 16 bytes."""
 
     cluster_id: str
     node_id: int
@@ -38,19 +38,19 @@ class BrokerIdentity(NamedTuple):
     listeners: Sequence[ListenerImage]
     rack: str | None = None
     log_dirs: Sequence[bytes] = ()
-    """Ids of all log directories; empty where `directory_id`, to which new partitions are assigned, is the only one."""
+    """The ids of all log directories, or empty if `directory_id` is the only one."""
 
 
 def format_records(levels: Mapping[str, int] = FORMAT_LEVELS) -> list[MetadataRecord]:
-    """Return what the first snapshot of a new directory holds."""
+    """Return the records of a new directory's bootstrap snapshot."""
     return [FeatureLevelRecord(name=name, feature_level=level) for name, level in levels.items()]
 
 
 def bootstrap_records(levels: Mapping[str, int]) -> list[MetadataRecord]:
-    """Return what the log of a new cluster begins with: the levels of the first snapshot, once more, as a transaction.
+    """Return the first records of a new log: the bootstrap feature levels, as a transaction.
 
-    With eligible leader replicas (KIP-966) the cluster-wide min.insync.replicas is pinned, because brokers' static
-    settings no longer count.
+    With eligible leader replicas (KIP-966), min.insync.replicas is set cluster-wide, because static values are then
+    ignored.
     """
     records: list[MetadataRecord] = [BeginTransactionRecord(name="Bootstrap records"), *format_records(levels)]
     if levels.get(ELIGIBLE_LEADER_REPLICAS, 0) > 0:
@@ -60,7 +60,7 @@ def bootstrap_records(levels: Mapping[str, int]) -> list[MetadataRecord]:
 
 
 def registration_record(identity: BrokerIdentity, *, broker_epoch: int) -> RegisterBrokerRecord:
-    """Return this broker's registration, fenced. `broker_epoch` is the offset at which the record will stand."""
+    """Return this broker's fenced registration. `broker_epoch` is the offset that the record will get."""
     return RegisterBrokerRecord(
         broker_id=identity.node_id,
         incarnation_id=identity.incarnation_id,
@@ -84,15 +84,12 @@ def registration_record(identity: BrokerIdentity, *, broker_epoch: int) -> Regis
 
 
 def unfence_record(node_id: int, *, broker_epoch: int) -> BrokerRegistrationChangeRecord:
-    """Return the change that lets the registered broker serve."""
+    """Return the record that unfences a registered broker."""
     return BrokerRegistrationChangeRecord(broker_id=node_id, broker_epoch=broker_epoch, fenced=-1)
 
 
 def leadership_records(topic_id: TopicId, recorded: PartitionImage, node_id: int) -> list[MetadataRecord]:
-    """Return what writes the leader epoch that this start gave a partition.
-
-    Each record that names a leader raises the epoch by one, so there are as many as the epoch rises.
-    """
+    """Return the records that persist the leader epoch raised at startup, one for each increment."""
     had_eligible = bool(recorded.eligible_leader_replicas or recorded.last_known_elr)
     taken_over = PartitionChangeRecord(
         partition_id=recorded.partition,
@@ -103,4 +100,4 @@ def leadership_records(topic_id: TopicId, recorded: PartitionImage, node_id: int
         last_known_elr=[] if had_eligible else None,
     )
     again = PartitionChangeRecord(partition_id=recorded.partition, topic_id=topic_id, leader=node_id)
-    return [taken_over, *[again] * (raises_at_start(recorded) - 1)]
+    return [taken_over, *[again] * (startup_epoch_increment(recorded) - 1)]

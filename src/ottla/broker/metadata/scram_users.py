@@ -1,7 +1,4 @@
-"""SCRAM users as the metadata has them: what proves that somebody knows a password, never the password (KIP-554).
-
-State only. `alter_scram_users` decides what may be set.
-"""
+"""The SCRAM credentials stored in the metadata log (KIP-554)."""
 
 from __future__ import annotations
 
@@ -12,14 +9,14 @@ from ottla.broker.metadata.records import RemoveUserScramCredentialRecord, UserS
 
 
 class ScramMechanism(IntEnum):
-    """A kind of SCRAM; the number is the one on the wire."""
+    """A SCRAM mechanism, by wire code."""
 
     SCRAM_SHA_256 = 1
     SCRAM_SHA_512 = 2
 
 
 class ScramUsers:
-    """Every credential by user and mechanism. Fed by replay; a user without credentials is not there."""
+    """All credentials by user and mechanism, built by replay."""
 
     __slots__ = ("_records",)
 
@@ -33,21 +30,19 @@ class ScramUsers:
         return name in self._records
 
     def of(self, name: str) -> Mapping[int, UserScramCredentialRecord]:
-        """A user's credentials by mechanism; none for somebody unknown."""
+        """Return a user's credentials by mechanism, empty for an unknown user."""
         return self._records.get(name, {})
 
     def replay(self, record: UserScramCredentialRecord) -> None:
-        """Take in a credential."""
         self._records.setdefault(record.name, {})[record.mechanism] = record
 
     def replay_removal(self, record: RemoveUserScramCredentialRecord) -> None:
-        """Take a credential away."""
         credentials = self._records.get(record.name, {})
         credentials.pop(record.mechanism, None)
         if not credentials:
             self._records.pop(record.name, None)
 
     def records(self) -> Iterator[UserScramCredentialRecord]:
-        """Yield what a snapshot holds."""
+        """Yield the records for a snapshot."""
         for credentials in self._records.values():
             yield from credentials.values()

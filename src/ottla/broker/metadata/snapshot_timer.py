@@ -1,7 +1,4 @@
-"""When the metadata's snapshot is due by age: `metadata.log.max.snapshot.interval.ms` after a record that is in none.
-
-While everything is in a snapshot, nothing waits. A snapshot that fails is tried again after the same time.
-"""
+"""Schedules a snapshot `metadata.log.max.snapshot.interval.ms` after the first record that no snapshot covers."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from ottla.clock import Clock, Timer, Timers
 
 
 class SnapshotTimer:
-    """Calls `write` when a record has waited for so long; `write` tells `note_snapshot` when it succeeds."""
+    """Calls `write` at each interval until `note_snapshot` reports success."""
 
     __slots__ = ("_clock", "_interval_s", "_timer", "_timers", "_write")
 
@@ -23,12 +20,12 @@ class SnapshotTimer:
         self._timer: Timer | None = None
 
     def note_append(self) -> None:
-        """Something was appended that is in no snapshot."""
+        """Start the timer unless it is running."""
         if self._timer is None:
             self._timer = self._timers.call_at(self._clock.monotonic() + self._interval_s, self._run)
 
     def note_snapshot(self) -> None:
-        """Everything is in a snapshot."""
+        """Stop the timer, because a snapshot covers all records."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

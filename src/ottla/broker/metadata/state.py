@@ -1,19 +1,13 @@
-"""The state machine of the cluster's metadata: records in, state changed; state out, as records of a snapshot.
+"""The metadata state machine. `replay` makes every change, for loaded and for new records.
 
-`replay` is the only way in, for what was loaded and for what was just decided. Rules:
+* An unknown record or unsupported feature level raises `MetadataRefused` before anything changes.
+* Records that Ottla does not interpret are preserved byte for byte, the latest for each identity.
+* The records of a metadata transaction (KIP-868) take effect together at its end.
+* Replaying a log and replaying its snapshot give the same state.
 
-1. A record that this version does not know, and a feature level that it cannot keep, are refused (`MetadataRefused`)
-   before anything changes.
-2. Records of features that we don't serve (delegation tokens, controllers) are carried byte for byte: the last one of
-   each identity stands, and a snapshot gives it back as it came.
-3. Records between a begin and an end of a metadata transaction (KIP-868) take effect together at its end, or not at
-   all.
-4. What replay makes of a log is what it makes of a snapshot of that log (a property test holds it to that).
-
-Leader epochs: Kafka raises a partition's leader epoch by two at each start, by writing two changes. With thousands of
-partitions that would make every start a large write, so we raise it in memory (`raise_leader_epochs`) and write the
-change when the partition is first appended to. What is served (`topic`) has the raised epoch; what is stored in a
-snapshot has what was recorded.
+Kafka writes two leader changes per partition at each restart. To avoid that large write, `raise_leader_epochs` raises
+the epochs in memory, and the change is written at the partition's first append. Images have the raised epoch, and
+snapshots the recorded one.
 """
 
 from __future__ import annotations
@@ -30,7 +24,7 @@ from ottla.broker.metadata.partition_records import (
     NO_LEADER_CHANGE,
     changed_partition,
     partition_record,
-    raises_at_start,
+    startup_epoch_increment,
 )
 from ottla.broker.metadata.records import (
     AbortTransactionRecord,
@@ -85,9 +79,9 @@ class _Topic:
 
 
 class TopicChanges:
-    """Which topics a batch of records made, removed or reconfigured. Fed by replay, taken by the controller.
+    """The topics that replay created, deleted or reconfigured.
 
-    `reconfigures_all` when a broker's settings changed, which are every topic's defaults.
+    `reconfigures_all` means that broker configs changed, which are the defaults of every topic.
     """
 
     __slots__ = ("created", "deleted", "reconfigured", "reconfigures_all")
@@ -117,7 +111,7 @@ class MetadataState:
         self._collisions: dict[str, set[str]] = {}
         self._configs: dict[tuple[int, str], dict[str, str]] = {}
         self._brokers: dict[int, RegisterBrokerRecord] = {}
-        self._carried: dict[type[MetadataRecord], dict[object, bytes]] = {}
+        self._preserved: dict[type[MetadataRecord], dict[object, bytes]] = {}
         self._raised: set[tuple[TopicId, int]] = set()
         self._transaction: list[bytes] | None = None
         self._replay: dict[type[MetadataRecord], Callable[[Any, bytes], None]] = {
@@ -128,7 +122,7 @@ class MetadataState:
             ClearElrRecord: self._clear_eligible_leaders,
             ClientQuotaRecord: lambda record, raw: self.client_quotas.replay(record),
             ConfigRecord: self._set_config,
-            DelegationTokenRecord: lambda record, raw: self._carry(record, record.token_id, raw),
+            DelegationTokenRecord: lambda record, raw: self._preserve(record, record.token_id, raw),
             EndTransactionRecord: self._end_transaction,
             FeatureLevelRecord: self._set_feature_level,
             FenceBrokerRecord: lambda record, raw: self._fence(record.id, is_fenced=True),
@@ -137,7 +131,7 @@ class MetadataState:
             PartitionRecord: self._set_partition,
             ProducerIdsRecord: self._set_producer_ids,
             RegisterBrokerRecord: self._register_broker,
-            RegisterControllerRecord: lambda record, raw: self._carry(record, record.controller_id, raw),
+            RegisterControllerRecord: lambda record, raw: self._preserve(record, record.controller_id, raw),
             RemoveAccessControlEntryRecord: lambda record, raw: self.access_rules.replay_removal(record),
             RemoveDelegationTokenRecord: lambda record, raw: self._drop(DelegationTokenRecord, record.token_id),
             RemoveTopicRecord: self._remove_topic,
@@ -147,7 +141,7 @@ class MetadataState:
             UnregisterBrokerRecord: lambda record, raw: self._unregister_broker(record.broker_id),
             UnregisterControllerRecord: lambda record, raw: self._drop(RegisterControllerRecord, record.controller_id),
             UserScramCredentialRecord: lambda record, raw: self.scram_users.replay(record),
-            ZkMigrationStateRecord: lambda record, raw: self._carry(record, None, raw),
+            ZkMigrationStateRecord: lambda record, raw: self._preserve(record, None, raw),
         }
 
     # -- read side ------------------------------------------------------------------------------------------------
@@ -198,15 +192,15 @@ class MetadataState:
         return None if record is None else _broker_image(record)
 
     def controllers(self) -> Collection[int]:
-        return cast(Collection[int], self._carried.get(RegisterControllerRecord, {}).keys())
+        return cast(Collection[int], self._preserved.get(RegisterControllerRecord, {}).keys())
 
     # -- leader epochs --------------------------------------------------------------------------------------------
 
     def raise_leader_epochs(self) -> None:
-        """Take over, in memory, every partition that this broker has a replica of.
+        """Take leadership, in memory, of every partition with a replica on this broker.
 
-        As in Kafka a broker that was there before loses leadership when it registers anew, and gets it again. Where the
-        metadata has never heard of it, it leads what the records say, in their epochs.
+        As in Kafka, a broker that registers again loses and regains leadership. One that was never registered keeps the
+        recorded epochs of the partitions that it leads.
         """
         is_known = self.node_id in self._brokers
         for topic in self._topics.values():
@@ -216,11 +210,11 @@ class MetadataState:
             topic.image = None
 
     def has_unwritten_epoch(self, topic_id: TopicId, partition: int) -> bool:
-        """Say whether the partition's leader epoch was raised in memory and is not in the log yet."""
+        """Return whether the partition's leader epoch was raised in memory but not yet recorded."""
         return (topic_id, partition) in self._raised
 
     def recorded_partition(self, topic_id: TopicId, partition: int) -> PartitionImage | None:
-        """Return a partition as the log has it, whatever was raised since."""
+        """Return a partition as recorded in the log, without the in-memory epoch change."""
         topic = self._topics.get(topic_id)
         return None if topic is None else topic.partitions.get(partition)
 
@@ -236,7 +230,7 @@ class MetadataState:
             return partition
         return partition._replace(
             leader=self.node_id,
-            leader_epoch=partition.leader_epoch + raises_at_start(partition),
+            leader_epoch=partition.leader_epoch + startup_epoch_increment(partition),
             isr=(self.node_id,),
             eligible_leader_replicas=(),
             last_known_elr=(),
@@ -284,7 +278,7 @@ class MetadataState:
             )
         if supported is not None and not supported.min_level <= record.feature_level <= supported.max_level:
             raise MetadataRefused(
-                f"the metadata is at {record.name} {record.feature_level}; this version keeps levels "
+                f"the metadata is at {record.name} {record.feature_level}; this version supports levels "
                 f"{supported.min_level} to {supported.max_level}"
             )
         if record.feature_level == 0:
@@ -308,9 +302,9 @@ class MetadataState:
         del self._topics[topic.topic_id], self._by_name[topic.name]
         self._configs.pop((ResourceType.TOPIC, topic.name), None)
         self._raised.difference_update((topic.topic_id, number) for number in topic.partitions)
-        rivals = self._collisions.get(collision_key(topic.name))
-        if rivals is not None:
-            rivals.discard(topic.name)
+        collisions = self._collisions.get(collision_key(topic.name))
+        if collisions is not None:
+            collisions.discard(topic.name)
 
     def _set_partition(self, record: PartitionRecord, raw: bytes) -> None:
         topic = self._known_topic(record.topic_id)
@@ -390,22 +384,22 @@ class MetadataState:
         if record.cordoned_log_dirs is not None:
             broker.cordoned_log_dirs = list(record.cordoned_log_dirs)
 
-    def _carry(self, record: MetadataRecord, identity: object, raw: bytes) -> None:
-        self._carried.setdefault(type(record), {})[identity] = bytes(raw)
+    def _preserve(self, record: MetadataRecord, identity: object, raw: bytes) -> None:
+        self._preserved.setdefault(type(record), {})[identity] = bytes(raw)
 
     def _drop(self, kind: type[MetadataRecord], identity: object) -> None:
-        self._carried.get(kind, {}).pop(identity, None)
+        self._preserved.get(kind, {}).pop(identity, None)
 
     def _known_topic(self, topic_id: bytes) -> _Topic:
         topic = self._topics.get(TopicId(topic_id))
         if topic is None:
-            raise MetadataRefused(f"the metadata speaks of the unknown topic id {format_uuid(topic_id)}")
+            raise MetadataRefused(f"the metadata refers to the unknown topic id {format_uuid(topic_id)}")
         return topic
 
     def _known_broker(self, node_id: int) -> RegisterBrokerRecord:
         broker = self._brokers.get(node_id)
         if broker is None:
-            raise MetadataRefused(f"the metadata speaks of broker {node_id}, which never registered")
+            raise MetadataRefused(f"the metadata refers to broker {node_id}, which never registered")
         return broker
 
     # -- snapshot -------------------------------------------------------------------------------------------------
@@ -417,7 +411,7 @@ class MetadataState:
             yield encode_record(record, version)
         for broker in self._brokers.values():
             yield encode_record(broker, version)
-        yield from self._carried_records(RegisterControllerRecord)
+        yield from self._preserved_records(RegisterControllerRecord)
         for topic in self._topics.values():
             yield encode_record(TopicRecord(name=topic.name, topic_id=topic.topic_id), version)
             for number in sorted(topic.partitions):
@@ -428,8 +422,8 @@ class MetadataState:
             yield encode_record(self._producer_ids, version)
         for record in chain(self.access_rules, self.scram_users.records()):
             yield encode_record(record, version)
-        yield from self._carried_records(DelegationTokenRecord)
-        yield from self._carried_records(ZkMigrationStateRecord)
+        yield from self._preserved_records(DelegationTokenRecord)
+        yield from self._preserved_records(ZkMigrationStateRecord)
 
     def _feature_records(self) -> Iterator[MetadataRecord]:
         yield FeatureLevelRecord(name=METADATA_VERSION, feature_level=self.metadata_version)
@@ -442,8 +436,8 @@ class MetadataState:
             for name, value in configs.items():
                 yield ConfigRecord(resource_type=resource_type, resource_name=resource_name, name=name, value=value)
 
-    def _carried_records(self, kind: type[MetadataRecord]) -> Iterable[bytes]:
-        return self._carried.get(kind, {}).values()
+    def _preserved_records(self, kind: type[MetadataRecord]) -> Iterable[bytes]:
+        return self._preserved.get(kind, {}).values()
 
 
 def _broker_image(record: RegisterBrokerRecord) -> BrokerImage:

@@ -1,6 +1,6 @@
-"""Topic names: which are legal, which are ours, and which would collide.
+"""Legal, internal and colliding topic names.
 
-Kafka joins topic and key with `.` or `_` in metric names, so two topics that differ only in these cannot both exist.
+Kafka's metric names do not distinguish `.` from `_`, so two topics that differ only in these cannot both exist.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ SHARE_GROUP_STATE_TOPIC: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 
 MAX_NAME_LENGTH: Final = 249
-"""So that `NAME-PARTITION`, with up to six digits more, is a legal file name."""
+"""Keeps `NAME-PARTITION` within the length limit of a file name."""
 
 _LEGAL_NAME: Final = re.compile(r"[a-zA-Z0-9._-]+")
 
 
 def check_topic_name(name: str) -> None:
-    """Raise `InvalidTopicException` with what is wrong about `name`."""
+    """Raise `InvalidTopicException` if `name` is illegal."""
     if not name:
         raise InvalidTopicException("A topic name must not be empty.")
     if name in {".", ".."}:
@@ -38,7 +38,7 @@ def check_topic_name(name: str) -> None:
 
 
 def is_legal_topic_name(name: str) -> bool:
-    """Say whether a topic of this name could be created."""
+    """Return whether `name` is a legal topic name."""
     try:
         check_topic_name(name)
     except InvalidTopicException:
@@ -49,9 +49,9 @@ def is_legal_topic_name(name: str) -> bool:
 def check_not_internal(name: str) -> None:
     """Raise `InvalidTopicException` for a topic whose records only the broker may write and remove."""
     if name in INTERNAL_TOPICS:
-        raise InvalidTopicException(f"records of {name} are the broker's own")
+        raise InvalidTopicException(f"{name} is an internal topic; clients cannot change its records")
 
 
 def collision_key(name: str) -> str:
-    """Return what two colliding names have in common."""
+    """Return a key that is equal for colliding names."""
     return name.replace(".", "_")

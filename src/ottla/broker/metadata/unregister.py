@@ -1,8 +1,4 @@
-"""Deciding UnregisterBroker and UnregisterController (KIP-500): forgetting nodes that are gone for good.
-
-Pure. This node is not forgotten while it runs. Kafka does that to a broker, which then serves nothing until it is
-started anew.
-"""
+"""UnregisterBroker and UnregisterController (KIP-500). Unlike Kafka, Ottla does not unregister itself."""
 
 from __future__ import annotations
 
@@ -13,7 +9,7 @@ from ottla.errors import BrokerIdNotRegistered, ControllerIdNotRegistered, Inval
 
 
 def decide_unregister_broker(view: MetadataView, broker_id: int) -> Decision[None]:
-    """Forget a broker. Raises `BrokerIdNotRegistered`, and `InvalidRequest` for this one."""
+    """Unregister a broker. Raises `BrokerIdNotRegistered`, or `InvalidRequest` for this broker."""
     broker = view.broker(broker_id)
     if broker is None:
         raise BrokerIdNotRegistered(f"Broker ID {broker_id} is not currently registered")
@@ -23,7 +19,7 @@ def decide_unregister_broker(view: MetadataView, broker_id: int) -> Decision[Non
 
 
 def decide_unregister_controller(view: MetadataView, controller_id: int) -> Decision[None]:
-    """Forget a controller. Raises `ControllerIdNotRegistered`, and `InvalidRequest` for this node."""
+    """Unregister a controller. Raises `ControllerIdNotRegistered`, or `InvalidRequest` for this node."""
     if controller_id == view.node_id:
         raise InvalidRequest("A controller cannot be unregistered while it is active.")
     if controller_id not in view.controllers():

@@ -1,8 +1,4 @@
-"""Deciding UpdateFeatures: which levels of which features the cluster shall use (KIP-584, KIP-778).
-
-Pure. The checks are Kafka's, in its order; one feature that cannot be changed keeps all of them as they are. What a
-feature does at its level is not known here.
-"""
+"""UpdateFeatures (KIP-584, KIP-778). A request is applied entirely or not at all."""
 
 from __future__ import annotations
 
@@ -28,7 +24,7 @@ from ottla.errors import InvalidUpdateVersion
 
 
 class UpgradeType(IntEnum):
-    """Which way a level may go; the number is the one on the wire."""
+    """The allowed direction of a change, by wire code."""
 
     UPGRADE = 1
     SAFE_DOWNGRADE = 2
@@ -37,7 +33,7 @@ class UpgradeType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class FeatureUpdate:
-    """A level that is asked for; 0 disables the feature. `upgrade_type` is the wire's and may be unknown."""
+    """A requested level; 0 disables the feature. `upgrade_type` is an unvalidated wire code."""
 
     name: str
     level: int
@@ -45,16 +41,16 @@ class FeatureUpdate:
 
 
 RECORDED_ELSEWHERE: Final = (KRAFT_VERSION,)
-"""Features whose level stands in the log's control records, where we write it once and for all."""
+"""Features stored in control records, which are written only when a directory is formatted."""
 
 
 def decide_update_features(
     view: MetadataView, updates: Sequence[FeatureUpdate], *, kraft_version: int, min_insync_replicas: int
 ) -> Decision[Sequence[str]]:
-    """Decide a whole request; the answer names what was updated.
+    """Return the records and the names of the updated features.
 
-    `kraft_version` is the level in the log, `min_insync_replicas` what this broker's configuration says.
-    Raises `InvalidUpdateVersion` for the first update that cannot be made, and then nothing is changed.
+    `kraft_version` is the log's level, and `min_insync_replicas` this broker's setting. Raises `InvalidUpdateVersion`
+    for the first invalid update.
     """
     levels = {**view.features, KRAFT_VERSION: kraft_version}
     wanted: dict[str, int] = {}
@@ -75,10 +71,10 @@ def decide_update_features(
 
 
 def _check(update: FeatureUpdate, current: int) -> None:
-    """Raise `InvalidUpdateVersion` unless the feature, now at `current`, may go to the level that is asked for."""
+    """Raise `InvalidUpdateVersion` unless the feature may change from `current` to the requested level."""
     what = f"{update.name} cannot be set to {update.level}"
     if update.upgrade_type not in tuple(UpgradeType):
-        raise InvalidUpdateVersion(f"{what}: there is no upgrade type {update.upgrade_type}.")
+        raise InvalidUpdateVersion(f"{what}: unknown upgrade type {update.upgrade_type}.")
     if update.level < 0:
         raise InvalidUpdateVersion(f"{what}: levels start at 0.")
     supported = SUPPORTED_FEATURES.get(update.name)
@@ -89,9 +85,9 @@ def _check(update: FeatureUpdate, current: int) -> None:
     if update.level >= current:
         return
     if update.upgrade_type == UpgradeType.UPGRADE:
-        raise InvalidUpdateVersion(f"{what}: it is at {current}, and a downgrade was not asked for.")
+        raise InvalidUpdateVersion(f"{what}: it is at {current}, and a downgrade was not requested.")
     if update.name in (METADATA_VERSION, KRAFT_VERSION):
-        raise InvalidUpdateVersion(f"{what}: it is at {current}, and metadata could be lost by going back.")
+        raise InvalidUpdateVersion(f"{what}: it is at {current}, and a downgrade could lose metadata.")
 
 
 def _check_dependencies(levels: Mapping[str, int]) -> None:
