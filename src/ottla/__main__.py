@@ -1,4 +1,4 @@
-"""`python -m ottla` is `ottla`, for whoever has Python and this package and no idea where scripts are installed."""
+"""Runs the `ottla` command as `python -m ottla`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Which build runs: compiled with mypyc, or pure Python from the same source.
-
-Decided by looking, not by remembering: a compiled module's file is a shared library.
-"""
+"""Detects whether the compiled or the pure Python build is installed."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from ottla._version import __version__
 BuildKind = Literal["compiled", "pure"]
 
 WITNESS: Final = "ottla.records.batch"
-"""The module that is looked at. All hot modules are compiled together or not at all (`setup.py`)."""
+"""The module to inspect. `setup.py` compiles either all hot modules or none."""
 
 
 def build_kind(witness: str = WITNESS) -> BuildKind:
@@ -28,6 +25,6 @@ def build_kind(witness: str = WITNESS) -> BuildKind:
 
 
 def version_line() -> str:
-    """Version, build and Python, as `ottla --version` says them."""
+    """Return the output of `ottla --version`."""
     python = ".".join(map(str, sys.version_info[:3]))
     return f"ottla {__version__} ({build_kind()} build, Python {python})"

@@ -1,8 +1,7 @@
-"""Time, handed in: the clock that everyone reads and the one heap that every timer hangs on.
+"""The injectable clock and the timer heap.
 
-This is the only module that asks the system for the time. Tests hand in `ottla.testing.clock.ManualClock` and move it.
-`Timers` decides in which order what falls due; who wakes up at `next_deadline` is left to its driver: the server with
-one `loop.call_at`, a test by hand.
+Tests substitute `ottla.testing.clock.ManualClock`. `Timers` only orders deadlines: the server drives it with one
+`loop.call_at`, and tests call `run_due` directly.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ COMPACT_ABOVE: Final = 64
 
 
 class Clock(Protocol):
-    """What time it is, in the two senses that a broker needs."""
+    """A source of wall-clock and monotonic time."""
 
     def wall_ms(self) -> int:
         """Milliseconds since 1970, as records are stamped; may jump when the system's clock is set."""
@@ -45,7 +44,7 @@ class SystemClock:
 
 
 class Timer:
-    """One callback that waits for its deadline. Made by `Timers.call_at`."""
+    """A scheduled callback, created by `Timers.call_at`."""
 
     __slots__ = ("_callback", "_sequence", "_timers", "deadline", "is_queued")
 
@@ -82,15 +81,15 @@ class Timer:
 class Timers:
     """All deadlines of a process in one heap.
 
-    Cancelling is O(1): the entry stays until it surfaces, or until cancelled entries outnumber living ones and the heap
-    is rebuilt without them. So a session timer that is moved at every heartbeat costs neither a search nor memory.
+    Cancelling is O(1): the entry stays until it reaches the top, or until most entries are cancelled and the heap is
+    rebuilt. This makes it cheap to reschedule a session timer on every heartbeat.
     """
 
     __slots__ = ("_cancelled", "_heap", "_sequence", "lag_seconds")
 
     def __init__(self) -> None:
         self.lag_seconds = 0.0
-        """How late the callbacks that run now are, because the loop was held up; told by the driver, else 0."""
+        """How late the current callbacks run because the event loop stalled; set by the driver."""
         self._heap: list[Timer] = []
         self._sequence = 0
         self._cancelled = 0
@@ -100,7 +99,7 @@ class Timers:
         return len(self._heap) - self._cancelled
 
     def call_at(self, deadline: float, callback: Callable[[], None]) -> Timer:
-        """Have `callback` run once `run_due` is given a time at or after `deadline` (seconds, monotonic)."""
+        """Schedule `callback` for the monotonic time `deadline`, in seconds."""
         self._sequence += 1
         timer = Timer(self, deadline, self._sequence, callback)
         heapq.heappush(self._heap, timer)
@@ -115,11 +114,10 @@ class Timers:
         return heap[0].deadline if heap else None
 
     def run_due(self, now: float) -> int:
-        """Run what is due at `now` in order of deadline; returns how many ran.
+        """Run the timers due at `now`, in order of deadline, and return how many ran.
 
-        Timers set by a callback wait for the next call, even when due: a callback that always rearms itself at `now`
-        cannot hold the loop. Timers cancelled by an earlier callback do not run. An exception of a callback ends the
-        call; that timer counts as run, the others stay.
+        Timers scheduled by a callback wait for the next call, so that they cannot block the loop. If a callback raises,
+        it counts as run and the remaining timers stay scheduled.
         """
         due: deque[Timer] = deque()
         while (deadline := self.next_deadline()) is not None and deadline <= now:

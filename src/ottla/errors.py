@@ -1,10 +1,7 @@
-"""Kafka's error table as exceptions: one class per code, raised by name.
+"""Kafka's error codes as exceptions, one class per code.
 
-Inside the broker and the client an error is a named exception; only at the wire does it become a number
-(`error.code`) or come from one (`error_for_code`). The class name is Kafka's error name in CamelCase, so
-`OFFSET_OUT_OF_RANGE` is `OffsetOutOfRange`. Which answer row an error belongs to is left to the dialects.
-
-Sentences are written for the person who reads a log line; `message` says what happened this time.
+The class name is Kafka's error name in CamelCase: `OFFSET_OUT_OF_RANGE` is `OffsetOutOfRange`. `error.code` and
+`error_for_code` convert to and from the wire.
 """
 
 from __future__ import annotations
@@ -13,14 +10,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 NONE: Final = 0
-"""The code that says all is well. It has no exception."""
+"""The code for success, which has no exception."""
 
 
 class KafkaError(Exception):
-    """Any error that Kafka's protocol has a code for.
+    """Base class of all errors in Kafka's protocol.
 
-    Attributes of the class: `code` as on the wire, `name` as Kafka spells it, `retriable` when the same request may
-    succeed later, `sentence` what the error means. Of the instance: `message`, what happened this time, or None.
+    Attributes:
+        code: The error code on the wire.
+        name: Kafka's name for the code.
+        retriable: Whether the same request may succeed later.
+        sentence: A general description of the code.
+        message: The details of this occurrence, or None.
     """
 
     code: int
@@ -33,7 +34,7 @@ class KafkaError(Exception):
         self.message = message
 
     def __init_subclass__(cls, code: int | None = None, name: str | None = None) -> None:
-        """Enter a subclass into the table; those without a code (groups of errors, carriers) stay out of it."""
+        """Set a subclass's code and name. Only classes with a code appear in `ERRORS`."""
         super().__init_subclass__()
         if code is not None and name is not None:
             cls.code = code
@@ -54,9 +55,11 @@ class InvalidMetadataError(RetriableError):
 
 
 class RecordValidationFailed(KafkaError):
-    """A batch refused for the sake of single records. It has the code of `error`, which caused it.
+    """A batch was rejected because of individual records (KIP-467).
 
-    `record_errors` are pairs of record index within the batch and text, as Produce answers them (KIP-467).
+    Args:
+        error: The cause, whose code this error takes.
+        record_errors: Pairs of record index within the batch and message.
     """
 
     def __init__(self, error: KafkaError, record_errors: Sequence[tuple[int, str | None]]) -> None:
@@ -69,23 +72,23 @@ class RecordValidationFailed(KafkaError):
 
 
 class UnknownServerError(KafkaError, code=-1, name="UNKNOWN_SERVER_ERROR"):
-    sentence = "The broker failed in a way that has no code of its own; its log says more."
+    sentence = "The broker had an unexpected error; see its log."
 
 
 class OffsetOutOfRange(KafkaError, code=1, name="OFFSET_OUT_OF_RANGE"):
-    sentence = "The offset lies outside what the partition holds."
+    sentence = "The offset is outside the partition's range of offsets."
 
 
 class CorruptMessage(RetriableError, code=2, name="CORRUPT_MESSAGE"):
-    sentence = "The record batch fails its checksum, is cut short, or has impossible sizes."
+    sentence = "The record batch fails its checksum, is truncated, or has invalid sizes."
 
 
 class UnknownTopicOrPartition(InvalidMetadataError, code=3, name="UNKNOWN_TOPIC_OR_PARTITION"):
-    sentence = "This broker does not know the topic or has no such partition of it."
+    sentence = "The topic or partition does not exist on this broker."
 
 
 class InvalidFetchSize(KafkaError, code=4, name="INVALID_FETCH_SIZE"):
-    sentence = "The fetch asks for a size that makes no sense."
+    sentence = "The fetch size is invalid."
 
 
 class LeaderNotAvailable(InvalidMetadataError, code=5, name="LEADER_NOT_AVAILABLE"):
@@ -93,11 +96,11 @@ class LeaderNotAvailable(InvalidMetadataError, code=5, name="LEADER_NOT_AVAILABL
 
 
 class NotLeaderOrFollower(InvalidMetadataError, code=6, name="NOT_LEADER_OR_FOLLOWER"):
-    sentence = "This broker is not the partition's leader, or holds no replica of it where one would do."
+    sentence = "This broker is not the partition's leader, nor a replica that may serve the request."
 
 
 class RequestTimedOut(RetriableError, code=7, name="REQUEST_TIMED_OUT"):
-    sentence = "The request was not done within its time limit."
+    sentence = "The request timed out."
 
 
 class BrokerNotAvailable(KafkaError, code=8, name="BROKER_NOT_AVAILABLE"):
@@ -121,11 +124,11 @@ class OffsetMetadataTooLarge(KafkaError, code=12, name="OFFSET_METADATA_TOO_LARG
 
 
 class NetworkException(InvalidMetadataError, code=13, name="NETWORK_EXCEPTION"):
-    sentence = "The connection broke before an answer came."
+    sentence = "The connection was lost before the response arrived."
 
 
 class CoordinatorLoadInProgress(RetriableError, code=14, name="COORDINATOR_LOAD_IN_PROGRESS"):
-    sentence = "The coordinator is still reading its log and cannot answer yet."
+    sentence = "The coordinator is still loading its state."
 
 
 class CoordinatorNotAvailable(RetriableError, code=15, name="COORDINATOR_NOT_AVAILABLE"):
@@ -145,11 +148,11 @@ class RecordListTooLarge(KafkaError, code=18, name="RECORD_LIST_TOO_LARGE"):
 
 
 class NotEnoughReplicas(RetriableError, code=19, name="NOT_ENOUGH_REPLICAS"):
-    sentence = "Fewer replicas are in sync than `min.insync.replicas` asks for; nothing was written."
+    sentence = "Fewer replicas are in sync than `min.insync.replicas` requires; nothing was written."
 
 
 class NotEnoughReplicasAfterAppend(RetriableError, code=20, name="NOT_ENOUGH_REPLICAS_AFTER_APPEND"):
-    sentence = "The records were written, but fewer replicas are in sync than `min.insync.replicas` asks for."
+    sentence = "The records were written, but fewer replicas are in sync than `min.insync.replicas` requires."
 
 
 class InvalidRequiredAcks(KafkaError, code=21, name="INVALID_REQUIRED_ACKS"):
@@ -157,7 +160,7 @@ class InvalidRequiredAcks(KafkaError, code=21, name="INVALID_REQUIRED_ACKS"):
 
 
 class IllegalGeneration(KafkaError, code=22, name="ILLEGAL_GENERATION"):
-    sentence = "The member speaks of a generation that is not the group's current one."
+    sentence = "The member's generation is not the group's current one."
 
 
 class InconsistentGroupProtocol(KafkaError, code=23, name="INCONSISTENT_GROUP_PROTOCOL"):
@@ -173,7 +176,7 @@ class UnknownMemberId(KafkaError, code=25, name="UNKNOWN_MEMBER_ID"):
 
 
 class InvalidSessionTimeout(KafkaError, code=26, name="INVALID_SESSION_TIMEOUT"):
-    sentence = "The session timeout lies outside the range that the broker allows."
+    sentence = "The session timeout is outside the range that the broker allows."
 
 
 class RebalanceInProgress(KafkaError, code=27, name="REBALANCE_IN_PROGRESS"):
@@ -185,19 +188,19 @@ class InvalidCommitOffsetSize(KafkaError, code=28, name="INVALID_COMMIT_OFFSET_S
 
 
 class TopicAuthorizationFailed(KafkaError, code=29, name="TOPIC_AUTHORIZATION_FAILED"):
-    sentence = "The principal may not do this with the topic."
+    sentence = "The principal is not authorized for this operation on the topic."
 
 
 class GroupAuthorizationFailed(KafkaError, code=30, name="GROUP_AUTHORIZATION_FAILED"):
-    sentence = "The principal may not do this with the group."
+    sentence = "The principal is not authorized for this operation on the group."
 
 
 class ClusterAuthorizationFailed(KafkaError, code=31, name="CLUSTER_AUTHORIZATION_FAILED"):
-    sentence = "The principal may not do this with the cluster."
+    sentence = "The principal is not authorized for this operation on the cluster."
 
 
 class InvalidTimestamp(KafkaError, code=32, name="INVALID_TIMESTAMP"):
-    sentence = "A record's timestamp lies outside the range that the topic allows."
+    sentence = "A record's timestamp is outside the range that the topic allows."
 
 
 class UnsupportedSaslMechanism(KafkaError, code=33, name="UNSUPPORTED_SASL_MECHANISM"):
@@ -205,11 +208,11 @@ class UnsupportedSaslMechanism(KafkaError, code=33, name="UNSUPPORTED_SASL_MECHA
 
 
 class IllegalSaslState(KafkaError, code=34, name="ILLEGAL_SASL_STATE"):
-    sentence = "The request does not fit the present step of authentication."
+    sentence = "The request is not valid in the current SASL state."
 
 
 class UnsupportedVersion(KafkaError, code=35, name="UNSUPPORTED_VERSION"):
-    sentence = "The broker does not speak this version of the request."
+    sentence = "The broker does not support this version of the request."
 
 
 class TopicAlreadyExists(KafkaError, code=36, name="TOPIC_ALREADY_EXISTS"):
@@ -217,7 +220,7 @@ class TopicAlreadyExists(KafkaError, code=36, name="TOPIC_ALREADY_EXISTS"):
 
 
 class InvalidPartitions(KafkaError, code=37, name="INVALID_PARTITIONS"):
-    sentence = "The number of partitions is not allowed here."
+    sentence = "The number of partitions is invalid."
 
 
 class InvalidReplicationFactor(KafkaError, code=38, name="INVALID_REPLICATION_FACTOR"):
@@ -229,7 +232,7 @@ class InvalidReplicaAssignment(KafkaError, code=39, name="INVALID_REPLICA_ASSIGN
 
 
 class InvalidConfig(KafkaError, code=40, name="INVALID_CONFIG"):
-    sentence = "A setting is unknown here or its value is not allowed."
+    sentence = "A setting is unknown or has an invalid value."
 
 
 class NotController(RetriableError, code=41, name="NOT_CONTROLLER"):
@@ -237,11 +240,11 @@ class NotController(RetriableError, code=41, name="NOT_CONTROLLER"):
 
 
 class InvalidRequest(KafkaError, code=42, name="INVALID_REQUEST"):
-    sentence = "The request contradicts itself or lacks something."
+    sentence = "The request is malformed or inconsistent."
 
 
 class UnsupportedForMessageFormat(KafkaError, code=43, name="UNSUPPORTED_FOR_MESSAGE_FORMAT"):
-    sentence = "The stored message format cannot do this."
+    sentence = "The stored message format does not support this request."
 
 
 class PolicyViolation(KafkaError, code=44, name="POLICY_VIOLATION"):
@@ -253,7 +256,7 @@ class OutOfOrderSequenceNumber(KafkaError, code=45, name="OUT_OF_ORDER_SEQUENCE_
 
 
 class DuplicateSequenceNumber(KafkaError, code=46, name="DUPLICATE_SEQUENCE_NUMBER"):
-    sentence = "The batch was appended before and is too old to be answered again."
+    sentence = "The batch is a duplicate whose offset is no longer known."
 
 
 class InvalidProducerEpoch(KafkaError, code=47, name="INVALID_PRODUCER_EPOCH"):
@@ -273,7 +276,7 @@ class InvalidTransactionTimeout(KafkaError, code=50, name="INVALID_TRANSACTION_T
 
 
 class ConcurrentTransactions(RetriableError, code=51, name="CONCURRENT_TRANSACTIONS"):
-    sentence = "Another step of the same transaction is still being carried out."
+    sentence = "Another operation on the same transaction is in progress."
 
 
 class TransactionCoordinatorFenced(KafkaError, code=52, name="TRANSACTION_COORDINATOR_FENCED"):
@@ -285,7 +288,7 @@ class TransactionalIdAuthorizationFailed(KafkaError, code=53, name="TRANSACTIONA
 
 
 class SecurityDisabled(KafkaError, code=54, name="SECURITY_DISABLED"):
-    sentence = "Security features are switched off on this broker."
+    sentence = "Security features are disabled on this broker."
 
 
 class OperationNotAttempted(KafkaError, code=55, name="OPERATION_NOT_ATTEMPTED"):
@@ -305,7 +308,7 @@ class SaslAuthenticationFailed(KafkaError, code=58, name="SASL_AUTHENTICATION_FA
 
 
 class UnknownProducerId(KafkaError, code=59, name="UNKNOWN_PRODUCER_ID"):
-    sentence = "The broker remembers nothing of this producer id."
+    sentence = "The broker has no state for this producer id."
 
 
 class ReassignmentInProgress(KafkaError, code=60, name="REASSIGNMENT_IN_PROGRESS"):
@@ -313,7 +316,7 @@ class ReassignmentInProgress(KafkaError, code=60, name="REASSIGNMENT_IN_PROGRESS
 
 
 class DelegationTokenAuthDisabled(KafkaError, code=61, name="DELEGATION_TOKEN_AUTH_DISABLED"):
-    sentence = "Delegation tokens are switched off."
+    sentence = "Delegation tokens are disabled."
 
 
 class DelegationTokenNotFound(KafkaError, code=62, name="DELEGATION_TOKEN_NOT_FOUND"):
@@ -325,11 +328,11 @@ class DelegationTokenOwnerMismatch(KafkaError, code=63, name="DELEGATION_TOKEN_O
 
 
 class DelegationTokenRequestNotAllowed(KafkaError, code=64, name="DELEGATION_TOKEN_REQUEST_NOT_ALLOWED"):
-    sentence = "Delegation tokens cannot be asked for over a connection authenticated this way."
+    sentence = "Delegation tokens cannot be requested over a connection authenticated this way."
 
 
 class DelegationTokenAuthorizationFailed(KafkaError, code=65, name="DELEGATION_TOKEN_AUTHORIZATION_FAILED"):
-    sentence = "The principal may not do this with the delegation token."
+    sentence = "The principal is not authorized for this operation on the delegation token."
 
 
 class DelegationTokenExpired(KafkaError, code=66, name="DELEGATION_TOKEN_EXPIRED"):
@@ -357,11 +360,11 @@ class InvalidFetchSessionEpoch(RetriableError, code=71, name="INVALID_FETCH_SESS
 
 
 class ListenerNotFound(InvalidMetadataError, code=72, name="LISTENER_NOT_FOUND"):
-    sentence = "The partition's leader has no listener of the name that the client came through."
+    sentence = "The partition's leader has no listener with the name of the one that the client used."
 
 
 class TopicDeletionDisabled(KafkaError, code=73, name="TOPIC_DELETION_DISABLED"):
-    sentence = "Deleting topics is switched off on this broker."
+    sentence = "Deleting topics is disabled on this broker."
 
 
 class FencedLeaderEpoch(InvalidMetadataError, code=74, name="FENCED_LEADER_EPOCH"):
@@ -373,7 +376,7 @@ class UnknownLeaderEpoch(RetriableError, code=75, name="UNKNOWN_LEADER_EPOCH"):
 
 
 class UnsupportedCompressionType(KafkaError, code=76, name="UNSUPPORTED_COMPRESSION_TYPE"):
-    sentence = "The client's version cannot take the compression that the records use."
+    sentence = "The client's version does not support the compression that the records use."
 
 
 class StaleBrokerEpoch(KafkaError, code=77, name="STALE_BROKER_EPOCH"):
@@ -385,7 +388,7 @@ class OffsetNotAvailable(RetriableError, code=78, name="OFFSET_NOT_AVAILABLE"):
 
 
 class MemberIdRequired(KafkaError, code=79, name="MEMBER_ID_REQUIRED"):
-    sentence = "The member must join again with the id that the answer gives it."
+    sentence = "The member must join again with the id in the response."
 
 
 class PreferredLeaderNotAvailable(InvalidMetadataError, code=80, name="PREFERRED_LEADER_NOT_AVAILABLE"):
@@ -393,7 +396,7 @@ class PreferredLeaderNotAvailable(InvalidMetadataError, code=80, name="PREFERRED
 
 
 class GroupMaxSizeReached(KafkaError, code=81, name="GROUP_MAX_SIZE_REACHED"):
-    sentence = "The group has as many members as it may have."
+    sentence = "The group has reached its maximum size."
 
 
 class FencedInstanceId(KafkaError, code=82, name="FENCED_INSTANCE_ID"):
@@ -405,7 +408,7 @@ class EligibleLeadersNotAvailable(InvalidMetadataError, code=83, name="ELIGIBLE_
 
 
 class ElectionNotNeeded(InvalidMetadataError, code=84, name="ELECTION_NOT_NEEDED"):
-    sentence = "The partition has the wanted leader already."
+    sentence = "The partition already has the requested leader."
 
 
 class NoReassignmentInProgress(KafkaError, code=85, name="NO_REASSIGNMENT_IN_PROGRESS"):
@@ -421,7 +424,7 @@ class InvalidRecord(KafkaError, code=87, name="INVALID_RECORD"):
 
 
 class UnstableOffsetCommit(RetriableError, code=88, name="UNSTABLE_OFFSET_COMMIT"):
-    sentence = "Offsets of an unfinished transaction stand in the way; ask again soon."
+    sentence = "An open transaction has pending offset commits; retry shortly."
 
 
 class ThrottlingQuotaExceeded(RetriableError, code=89, name="THROTTLING_QUOTA_EXCEEDED"):
@@ -437,15 +440,15 @@ class ResourceNotFound(KafkaError, code=91, name="RESOURCE_NOT_FOUND"):
 
 
 class DuplicateResource(KafkaError, code=92, name="DUPLICATE_RESOURCE"):
-    sentence = "The resource exists already, or stands twice in the request."
+    sentence = "The resource exists already, or appears twice in the request."
 
 
 class UnacceptableCredential(KafkaError, code=93, name="UNACCEPTABLE_CREDENTIAL"):
-    sentence = "The credential breaks the rules for credentials."
+    sentence = "The credential does not meet the broker's requirements."
 
 
 class InconsistentVoterSet(KafkaError, code=94, name="INCONSISTENT_VOTER_SET"):
-    sentence = "The voters that the parties know are not the same."
+    sentence = "The sender and the recipient have different voter sets."
 
 
 class InvalidUpdateVersion(KafkaError, code=95, name="INVALID_UPDATE_VERSION"):
@@ -461,11 +464,11 @@ class PrincipalDeserializationFailure(KafkaError, code=97, name="PRINCIPAL_DESER
 
 
 class SnapshotNotFound(KafkaError, code=98, name="SNAPSHOT_NOT_FOUND"):
-    sentence = "The asked snapshot does not exist."
+    sentence = "The requested snapshot does not exist."
 
 
 class PositionOutOfRange(KafkaError, code=99, name="POSITION_OUT_OF_RANGE"):
-    sentence = "The position lies outside the snapshot or is not valid."
+    sentence = "The position is outside the snapshot or is not valid."
 
 
 class UnknownTopicId(InvalidMetadataError, code=100, name="UNKNOWN_TOPIC_ID"):
@@ -493,7 +496,7 @@ class TransactionalIdNotFound(KafkaError, code=105, name="TRANSACTIONAL_ID_NOT_F
 
 
 class FetchSessionTopicIdError(RetriableError, code=106, name="FETCH_SESSION_TOPIC_ID_ERROR"):
-    sentence = "The fetch session began with topic names and went on with topic ids, or the other way round."
+    sentence = "The fetch session mixes topic names and topic ids."
 
 
 class IneligibleReplica(KafkaError, code=107, name="INELIGIBLE_REPLICA"):
@@ -513,7 +516,7 @@ class FencedMemberEpoch(KafkaError, code=110, name="FENCED_MEMBER_EPOCH"):
 
 
 class UnreleasedInstanceId(KafkaError, code=111, name="UNRELEASED_INSTANCE_ID"):
-    sentence = "Another living member still uses this group instance id."
+    sentence = "Another active member still uses this group instance id."
 
 
 class UnsupportedAssignor(KafkaError, code=112, name="UNSUPPORTED_ASSIGNOR"):
@@ -541,7 +544,7 @@ class UnknownSubscriptionId(KafkaError, code=117, name="UNKNOWN_SUBSCRIPTION_ID"
 
 
 class TelemetryTooLarge(KafkaError, code=118, name="TELEMETRY_TOO_LARGE"):
-    sentence = "The pushed telemetry is larger than the broker takes."
+    sentence = "The pushed telemetry is larger than the broker accepts."
 
 
 class InvalidRegistration(KafkaError, code=119, name="INVALID_REGISTRATION"):
@@ -549,7 +552,7 @@ class InvalidRegistration(KafkaError, code=119, name="INVALID_REGISTRATION"):
 
 
 class TransactionAbortable(KafkaError, code=120, name="TRANSACTION_ABORTABLE"):
-    sentence = "The transaction cannot go on and must be aborted by its producer."
+    sentence = "The transaction cannot continue and must be aborted by its producer."
 
 
 class InvalidRecordState(KafkaError, code=121, name="INVALID_RECORD_STATE"):
@@ -585,7 +588,7 @@ class InvalidRegularExpression(KafkaError, code=128, name="INVALID_REGULAR_EXPRE
 
 
 class RebootstrapRequired(KafkaError, code=129, name="REBOOTSTRAP_REQUIRED"):
-    sentence = "The client should forget what it knows and start again from its bootstrap servers."
+    sentence = "The client should discard its metadata and start again from its bootstrap servers."
 
 
 class StreamsInvalidTopology(KafkaError, code=130, name="STREAMS_INVALID_TOPOLOGY"):
@@ -601,7 +604,7 @@ class StreamsTopologyFenced(KafkaError, code=132, name="STREAMS_TOPOLOGY_FENCED"
 
 
 class ShareSessionLimitReached(RetriableError, code=133, name="SHARE_SESSION_LIMIT_REACHED"):
-    sentence = "The broker has as many share sessions as it may have."
+    sentence = "The broker has reached its limit of share sessions."
 
 
 class GroupDeletionFailed(KafkaError, code=134, name="GROUP_DELETION_FAILED"):
@@ -628,9 +631,14 @@ ERRORS: Final[Mapping[int, type[KafkaError]]] = dict(sorted(_table(KafkaError)))
 
 
 def error_for_code(code: int, message: str | None = None) -> KafkaError | None:
-    """Return the exception for a code from the wire, None for 0.
+    """Convert an error code into an exception.
 
-    A code that this table does not know (from a newer broker) becomes an `UnknownServerError` that names it.
+    Args:
+        code: The code in a response.
+        message: The error message in the response, if any.
+
+    Returns:
+        None for 0, and an `UnknownServerError` that names the code if it is unknown.
     """
     if code == NONE:
         return None

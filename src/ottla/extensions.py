@@ -1,7 +1,6 @@
-"""Loading a compiled module of another package without running the package's own `__init__`.
+"""Loads another package's extension module without running its `__init__`.
 
-Some packages do there what costs a tenth of a broker's start and is not needed here, such as reading their own version
-through `importlib.metadata`, which brings in the parser of e-mails. Decides nothing else.
+Some initializers, such as those that import `importlib.metadata`, would add a tenth to the startup time.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from types import ModuleType
 
 
 def load_extension(package: str, name: str) -> ModuleType:
-    """Return the module `name` of `package`. Raises `ImportError` when there is none, or it will not be loaded."""
+    """Return the module `name` of `package`. Raises `ImportError`."""
     outer = PathFinder.find_spec(package)
     folders = outer.submodule_search_locations if outer is not None else None
     found = PathFinder.find_spec(f"{package}.{name}", folders) if folders else None

@@ -1,7 +1,4 @@
-"""The nouns that every room shares: partitions, topic ids, isolation levels, special offsets.
-
-Values only. Nothing here knows bytes, files or time.
-"""
+"""Value types and constants shared by all packages: partitions, topic ids, isolation levels and special offsets."""
 
 from __future__ import annotations
 
@@ -53,14 +50,14 @@ class IsolationLevel(IntEnum):
 
 
 class TimestampType(IntEnum):
-    """Who set a batch's timestamps; the value is the bit in the batch attributes."""
+    """The source of a batch's timestamps; the value is the bit in the batch attributes."""
 
     CREATE_TIME = 0
     LOG_APPEND_TIME = 1
 
 
 class AppendOrigin(IntEnum):
-    """Where an append comes from, which decides how hard it is checked (Kafka's own four)."""
+    """The origin of an append, which determines how it is validated."""
 
     CLIENT = 0
     COORDINATOR = 1
@@ -78,11 +75,18 @@ UUID_ALPHABET: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrst
 
 
 def parse_uuid(text: str) -> bytes:
-    """Return the 16 bytes of Kafka's text form; `==` at the end is taken, spare bits are ignored, as Kafka does.
+    """Parse Kafka's text form of a UUID. As in Kafka, padding is accepted and spare bits are ignored.
 
-    Raises `ValueError` for anything else, the form with hyphens of other programs included.
+    Args:
+        text: 22 characters of URL-safe base64.
+
+    Returns:
+        The 16 bytes.
+
+    Raises:
+        ValueError: The text has another form, such as hexadecimal with hyphens.
     """
     digits = text.removesuffix("==")
     if len(digits) != UUID_TEXT_LENGTH or not UUID_ALPHABET.issuperset(digits):
-        raise ValueError(f"{text!r} is not a uuid: 22 characters of URL-safe base64 are")
+        raise ValueError(f"{text!r} is not a uuid: expected 22 characters of URL-safe base64")
     return base64.urlsafe_b64decode(digits + "==")

@@ -1,7 +1,4 @@
-"""Random numbers and ids, from the system's source, so that nobody can guess the next one.
-
-The standard library's `uuid` and `random` would do, but bring modules with them that cost a start several milliseconds.
-"""
+"""Unpredictable numbers and ids from `os.urandom`. Importing `uuid` or `random` would slow startup."""
 
 from __future__ import annotations
 
@@ -17,5 +14,5 @@ def random_uuid() -> bytes:
 
 
 def random_below(limit: int) -> int:
-    """Return a random number from 0 to `limit` - 1. For limits of 32 bits it is as good as fair."""
+    """Return a random number from 0 to `limit` - 1. The bias is negligible for 32-bit limits."""
     return int.from_bytes(os.urandom(8), "big") % limit

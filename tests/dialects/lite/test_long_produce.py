@@ -9,12 +9,12 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.lite.codec import Produce
-from ottla.dialects.lite.handlers import VALUES_A_STEP, _append
+from ottla.dialects.lite.handlers import VALUES_PER_STEP, _append
 from ottla.errors import UnknownTopicOrPartition
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.support.turns import finish
 
-MANY = Produce("t", 0, [b"v"] * (VALUES_A_STEP + 1))
+MANY = Produce("t", 0, [b"v"] * (VALUES_PER_STEP + 1))
 
 
 def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_end(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_en
     ticket, _ = finish(steps)
 
     assert ticket.log_append_time_ms >= 0
-    assert bench.broker.partition("t", 0).offsets().log_end_offset == VALUES_A_STEP + 1
+    assert bench.broker.partition("t", 0).offsets().log_end_offset == VALUES_PER_STEP + 1
 
 
 def test_values_for_a_topic_that_went_meanwhile_are_refused(tmp_path: Path) -> None:

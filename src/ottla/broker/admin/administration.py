@@ -1,8 +1,4 @@
-"""`Administration`: what administrators ask of a broker besides topics and settings.
-
-Users, quotas, features, replicas, log directories, the quorum. Each method is one decision on the metadata or one look
-at the logs; nothing here is needed to serve records.
-"""
+"""Administrative operations on users, quotas, features, replicas, log directories and the quorum."""
 
 from __future__ import annotations
 
@@ -24,7 +20,7 @@ from ottla.model import TopicPartition
 
 
 class Administration:
-    """The part of a broker's door that only administrators use."""
+    """The broker operations that only admin clients use."""
 
     __slots__ = ("_directories", "_log", "_metadata")
 
@@ -37,7 +33,7 @@ class Administration:
 
     @property
     def quorum(self) -> QuorumImage:
-        """The metadata quorum as of now."""
+        """The current metadata quorum."""
         return self._metadata.quorum
 
     def update_features(
@@ -53,11 +49,11 @@ class Administration:
         return self._metadata.commit(decision, validate_only=validate_only)
 
     def unregister_broker(self, broker_id: int) -> Committed[None]:
-        """Forget a broker that is gone. Raises `BrokerIdNotRegistered`, `InvalidRequest`, `KafkaStorageError`."""
+        """Unregister a broker. Raises `BrokerIdNotRegistered`, `InvalidRequest` or `KafkaStorageError`."""
         return self._metadata.commit(decide_unregister_broker(self._metadata.view, broker_id))
 
     def unregister_controller(self, controller_id: int) -> Committed[None]:
-        """Forget a controller. Raises `ControllerIdNotRegistered`, `InvalidRequest`, `KafkaStorageError`."""
+        """Unregister a controller. Raises `ControllerIdNotRegistered`, `InvalidRequest` or `KafkaStorageError`."""
         return self._metadata.commit(decide_unregister_controller(self._metadata.view, controller_id))
 
     def reassign_partitions(
@@ -85,13 +81,13 @@ class Administration:
         return [(entity, quotas.of(entity)) for entity in quotas.matching(filters, strict=strict)]
 
     def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Committed[ScramResults]:
-        """Change what proves users' passwords. Raises `KafkaStorageError`."""
+        """Set and delete SCRAM credentials. Raises `KafkaStorageError`."""
         return self._metadata.commit(decide_alter_scram_users(self._metadata.view, alterations))
 
     # -- logs -----------------------------------------------------------------------------------------------------
 
     def log_directories(self) -> Sequence[LogDirectoryInfo]:
-        """Where logs are kept, and which."""
+        """Return the log directories and their partitions."""
         return self._directories.describe_directories()
 
     def size_bytes(self, partition: TopicPartition) -> int:
@@ -103,10 +99,10 @@ class Administration:
         return self._log.producers(partition)
 
     def keep_log_in(self, path: str, partition: TopicPartition) -> None:
-        """Have a partition's log in a log directory: moved in the background, or made there once there is a topic.
+        """Move a log to a log directory in the background, or prefer that directory once the topic is created.
 
-        Raises `LogDirNotFound`, `UnknownTopicOrPartition`, `ReplicaNotAvailable` for a log that could not be made,
-        and as `LogDirectories.move_to_directory`.
+        Raises `LogDirNotFound`, `UnknownTopicOrPartition`, `ReplicaNotAvailable` if the log could not be created, and
+        the errors of `LogDirectories.move_to_directory`.
         """
         if self._metadata.is_read_only:
             raise refuse_change()
@@ -115,5 +111,5 @@ class Administration:
         if not is_here:
             topic = self._metadata.view.topic(partition.topic)
             if topic is not None and topic.find_partition(partition.partition) is not None:
-                raise ReplicaNotAvailable(f"The log of {partition} is not here.")
+                raise ReplicaNotAvailable(f"The log of {partition} is not on this broker.")
             raise UnknownTopicOrPartition(f"There is no partition {partition}.")

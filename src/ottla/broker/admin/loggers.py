@@ -1,8 +1,7 @@
-"""The levels of our own loggers, as Kafka's resource BROKER_LOGGER (KIP-412).
+"""Logger levels as Kafka's BROKER_LOGGER resource (KIP-412).
 
-A level that is set holds until the process ends; nothing is recorded. `root` is our own uppermost logger, `ottla`, and
-not the process's: whoever runs a broker inside a program keeps their own loggers. Each module's logger has its module's
-name and the level of those above it, until it is given one, which may be before the module is loaded.
+Levels last until the process exits. `root` is the `ottla` logger, so an embedding program's loggers are unaffected.
+Loggers are named after their modules, and can be configured before the module is imported.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ MODULES: Final = (
     "ottla.storage.partitions.registry",
     "ottla.storage.scheduler",
 )
-"""A broker's modules that write to the log; some are loaded when they are needed first, and named before."""
+"""The broker modules that have a logger, listed because some are imported lazily."""
 
 ALIASES: Final = {
     "ottla.broker.groups.consumer_sessions": "ottla.broker.groups.consumer.service",
@@ -85,7 +84,7 @@ LEVELS: Final = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "
 
 
 def describe_loggers(keys: Collection[str] | None = None) -> list[ConfigEntry]:
-    """Describe every logger, or those of `keys` that there are, with the level that holds for it."""
+    """Describe the effective level of every logger, or of those in `keys`."""
     return [
         ConfigEntry(
             name,
@@ -105,9 +104,9 @@ def describe_loggers(keys: Collection[str] | None = None) -> list[ConfigEntry]:
 def alter_logger_resources(
     alterations: Sequence[ConfigAlteration], node_id: int, *, validate_only: bool = False
 ) -> AlterConfigsResults:
-    """Alter what a request asks of this broker's loggers: one answer for each resource, None where it was done."""
+    """Apply logger changes and return one result per resource, None for success."""
     names = [alteration.name for alteration in alterations]
-    answer: list[KafkaError | None] = []
+    results: list[KafkaError | None] = []
     for alteration in alterations:
         try:
             if names.count(alteration.name) > 1:
@@ -115,20 +114,20 @@ def alter_logger_resources(
             check_resource(alteration.resource_type, alteration.name, node_id)
             alter_loggers(alteration.changes, validate_only=validate_only)
         except KafkaError as error:
-            answer.append(error)
+            results.append(error)
         else:
-            answer.append(None)
-    return answer
+            results.append(None)
+    return results
 
 
 def alter_loggers(changes: Sequence[tuple[str, int, str | None]], *, validate_only: bool = False) -> None:
-    """Give loggers levels, or (DELETE) those of the loggers above them: all of `changes` or none.
+    """Set logger levels atomically; DELETE restores the inherited level.
 
-    Raises `InvalidRequest` for what makes no sense, `InvalidConfig` for a logger or a level that there is not.
+    Raises `InvalidRequest` for malformed changes, and `InvalidConfig` for an unknown logger or level.
     """
     names = [name for name, _, _ in changes]
     if len(set(names)) != len(names):
-        raise InvalidRequest("a logger stands twice in the request")
+        raise InvalidRequest("a logger appears twice in the request")
     for name, operation, value in changes:
         if value is None and operation != Operation.DELETE:
             raise InvalidRequest(f"{name} needs a level")
@@ -141,7 +140,7 @@ def alter_loggers(changes: Sequence[tuple[str, int, str | None]], *, validate_on
 
 def _new_level(name: str, operation: int, value: str | None, existing: Collection[str]) -> int:
     if operation not in (Operation.SET, Operation.DELETE):
-        raise InvalidRequest(f"the level of {name} can be set or deleted, and nothing else")
+        raise InvalidRequest(f"the level of {name} supports only SET and DELETE")
     if name not in existing:
         raise InvalidConfig(f"there is no logger {name!r}")
     if operation == Operation.DELETE:
@@ -150,15 +149,15 @@ def _new_level(name: str, operation: int, value: str | None, existing: Collectio
         return logging.NOTSET
     level = LEVELS.get(value or "")
     if level is None:
-        raise InvalidConfig(f"{name}: {value!r} is no level; there are {', '.join(LEVELS)}")
+        raise InvalidConfig(f"{name}: {value!r} is not a log level; expected one of {', '.join(LEVELS)}")
     return level
 
 
 def _names() -> Iterator[str]:
     loggers = logging.getLogger().manager.loggerDict.items()
-    made = {name for name, logger in loggers if name.startswith(f"{OURS}.") and isinstance(logger, logging.Logger)}
+    created = {name for name, logger in loggers if name.startswith(f"{OURS}.") and isinstance(logger, logging.Logger)}
     yield ROOT
-    yield from sorted(made.union(MODULES))
+    yield from sorted(created.union(MODULES))
 
 
 def _logger(name: str) -> logging.Logger:

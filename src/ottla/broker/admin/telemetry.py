@@ -1,8 +1,6 @@
-"""Client metrics (KIP-714) of a broker that nobody takes metrics from: every client is asked for none.
+"""Client telemetry (KIP-714) with an empty subscription for every client.
 
-Decides what clients are told who ask although the APIs are not announced, with Kafka's checks in its order: a client
-has an id, comes no more often than once in an interval, and goes once. Metrics that are pushed all the same are
-dropped. A bounded number of clients is remembered, those that came last.
+The APIs are not advertised, but requests are validated in Kafka's order. Pushed metrics are discarded.
 """
 
 from __future__ import annotations
@@ -24,13 +22,13 @@ from ottla.model import METADATA_TOPIC_ID, ZERO_TOPIC_ID
 
 PUSH_INTERVAL_MS: Final = 300_000
 SUBSCRIPTION_ID: Final = 1
-"""The subscription to nothing, which everybody has."""
+"""The id of the empty subscription."""
 REMEMBERED_CLIENTS: Final = 16_384
 RESERVED_IDS: Final = (bytes(ZERO_TOPIC_ID), bytes(METADATA_TOPIC_ID))
 
 
 class TelemetryCompression(IntEnum):
-    """How pushed metrics may be compressed; the number is the one on the wire."""
+    """The compression of pushed metrics, by wire code."""
 
     NONE = 0
     GZIP = 1
@@ -40,20 +38,20 @@ class TelemetryCompression(IntEnum):
 
 
 class _Client:
-    """What is remembered of one client; times are those of the monotonic clock."""
+    """One client's state, with monotonic timestamps."""
 
-    __slots__ = ("asked_at", "is_gone", "may_ask_again", "pushed_at")
+    __slots__ = ("is_terminated", "may_resubscribe", "pushed_at", "subscribed_at")
 
     def __init__(self) -> None:
-        self.asked_at: float | None = None
+        self.subscribed_at: float | None = None
         self.pushed_at: float | None = None
-        self.is_gone = False
-        self.may_ask_again = False
-        """True when a push was refused in a way that a new subscription would mend."""
+        self.is_terminated = False
+        self.may_resubscribe = False
+        """Whether a push failed with an error that requires a new subscription."""
 
 
 class Telemetry:
-    """All clients that asked or pushed lately. Ids are 16 bytes."""
+    """A bounded cache of the most recent clients, by 16-byte instance id."""
 
     __slots__ = ("_clients", "_clock", "_new_id")
 
@@ -63,18 +61,18 @@ class Telemetry:
         self._clients: OrderedDict[bytes, _Client] = OrderedDict()
 
     def subscribe(self, client_id: bytes) -> bytes:
-        """Answer GetTelemetrySubscriptions; returns the client's id, a new one for whoever has none yet.
+        """Handle GetTelemetrySubscriptions and return the client's instance id, assigning one if necessary.
 
-        Raises `ThrottlingQuotaExceeded` for a client that was here within the interval.
+        Raises `ThrottlingQuotaExceeded` for a second request within the interval.
         """
         if client_id in RESERVED_IDS:
             client_id = self._new_id()
         client = self._client(client_id)
         now = self._clock.monotonic()
-        if self._is_within_interval(client.asked_at, now) and not client.may_ask_again:
+        if self._is_within_interval(client.subscribed_at, now) and not client.may_resubscribe:
             raise ThrottlingQuotaExceeded
-        client.asked_at = now
-        client.may_ask_again = False
+        client.subscribed_at = now
+        client.may_resubscribe = False
         return client_id
 
     def push(
@@ -87,24 +85,24 @@ class Telemetry:
         size_bytes: int,
         max_bytes: int,
     ) -> None:
-        """Take pushed metrics, to drop them. Raises what is wrong with the push."""
+        """Validate and discard pushed metrics. Raises `KafkaError`."""
         if client_id in RESERVED_IDS:
             raise InvalidRequest("The client has no id.")
         client = self._client(client_id)
-        if client.is_gone:
-            raise InvalidRequest("The client had said that it would push no more.")
+        if client.is_terminated:
+            raise InvalidRequest("The client has already sent its terminating push.")
         now = self._clock.monotonic()
         if self._is_within_interval(client.pushed_at, now) and not is_terminating:
-            client.may_ask_again = False
+            client.may_resubscribe = False
             raise ThrottlingQuotaExceeded
         client.pushed_at = now
-        client.is_gone = is_terminating
-        client.may_ask_again = True
+        client.is_terminated = is_terminating
+        client.may_resubscribe = True
         if subscription_id != SUBSCRIPTION_ID:
             raise UnknownSubscriptionId
         if compression not in tuple(TelemetryCompression):
             raise UnsupportedCompressionType
-        client.may_ask_again = False
+        client.may_resubscribe = False
         if size_bytes > max_bytes:
             raise TelemetryTooLarge
 

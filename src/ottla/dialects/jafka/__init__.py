@@ -1,1 +1,1 @@
-"""The dialect of Jafka, and of Kafka 0.7 as far as Jafka speaks it: byte offsets, no acknowledgements, few errors."""
+"""Jafka's protocol, derived from Kafka 0.7: byte offsets, no acknowledgements and few error codes."""

@@ -1,8 +1,8 @@
-"""Jafka's requests from bytes, and its answers to bytes. Integers are signed and big-endian.
+"""Jafka's request and response formats. Integers are signed and big-endian.
 
-A request is `i32 size ‖ i16 type ‖ body`, an answer `i32 size ‖ i16 error ‖ body`; a size counts what follows it. A
-string is `i16 length ‖ UTF-8`, -1 for null. There are no versions, no correlation ids and no client ids. What follows a
-request's body within its size means nothing.
+A request is `i32 size, i16 type, body` and a response `i32 size, i16 error, body`; the size excludes itself. A string
+is an `i16` length (-1 for null) and UTF-8. There are no versions, correlation ids or client ids. Trailing bytes in a
+request are ignored.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Final, TypeVar
 
 from ottla.broker.runtime.time_slices import Steps
 
-PARTS_A_STEP: Final = 64
+PARTS_PER_STEP: Final = 64
 
 PartT = TypeVar("PartT")
 
 _I16: Final = struct.Struct(">h")
 _I32: Final = struct.Struct(">i")
 _I64: Final = struct.Struct(">q")
-_ANSWER: Final = struct.Struct(">ih")
+_RESPONSE_HEADER: Final = struct.Struct(">ih")
 
 
 class RequestType(IntEnum):
@@ -38,7 +38,7 @@ class RequestType(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """What may stand in an answer to a fetch; any other request that fails ends the connection."""
+    """Error codes of fetch responses. Any other failed request closes the connection."""
 
     UNKNOWN = -1
     NONE = 0
@@ -48,16 +48,16 @@ class ErrorCode(IntEnum):
 
 
 class Malformed(ValueError):
-    """Bytes that are no request: the connection is closed."""
+    """An invalid request, which closes the connection."""
 
 
 @dataclass(frozen=True, slots=True)
 class Produce:
     topic: str
     partition: int
-    """-1: any."""
+    """-1 selects a random partition."""
     messages: bytes | memoryview
-    """A view where it is large."""
+    """A memoryview for large requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,7 @@ Request = Produce | Fetch | MultiProduce | MultiFetch | Offsets | Create | Delet
 
 
 class _Reader:
-    """Takes fields off the front of a request. Raises `Malformed` where it is too short for one."""
+    """Reads a request's fields in order. Raises `Malformed` if it is truncated."""
 
     __slots__ = ("_data", "_position")
 
@@ -124,14 +124,14 @@ class _Reader:
     def take(self, size: int) -> bytes | memoryview:
         end = self._position + size
         if size < 0 or end > len(self._data):
-            raise Malformed(f"{size} bytes are not there")
+            raise Malformed(f"a field of {size} bytes does not fit in the request")
         piece = self._data[self._position : end]
         self._position = end
         return piece
 
 
 def decode_request(frame: bytes | memoryview) -> Steps[Request]:
-    """Decode what follows a request's size. Raises `Malformed`."""
+    """Decode a request without its size prefix. Raises `Malformed`."""
     reader = _Reader(frame)
     kind = reader.number(_I16)
     if kind == RequestType.PRODUCE:
@@ -146,18 +146,18 @@ def decode_request(frame: bytes | memoryview) -> Steps[Request]:
         return Offsets(reader.text(), reader.number(_I32), reader.number(_I64), reader.number(_I32))
     if kind == RequestType.CREATE:
         create = Create(reader.text(), reader.number(_I32))
-        reader.take(1)  # whether to enlarge, which is done in any case
+        reader.take(1)  # the enlarge flag; topics are always enlarged
         return create
     if kind == RequestType.DELETE:
         return Delete(reader.text(), reader.text())
-    raise Malformed(f"there is no request of type {kind}")
+    raise Malformed(f"unknown request type {kind}")
 
 
 def _parts(reader: _Reader, read: Callable[[_Reader], PartT]) -> Steps[list[PartT]]:
     parts: list[PartT] = []
     for _ in range(reader.number(_I16)):
         parts.append(read(reader))
-        if len(parts) % PARTS_A_STEP == 0:
+        if len(parts) % PARTS_PER_STEP == 0:
             yield
     return parts
 
@@ -171,13 +171,13 @@ def _fetch(reader: _Reader) -> Fetch:
 
 
 def encode_messages(error: ErrorCode, messages: bytes) -> bytes:
-    """Encode the answer to a fetch, which is a part of that to several, too."""
-    return _ANSWER.pack(2 + len(messages), error) + messages
+    """Encode a FETCH response, or one part of a MULTIFETCH response."""
+    return _RESPONSE_HEADER.pack(2 + len(messages), error) + messages
 
 
-def encode_several(answers: Sequence[bytes]) -> bytes:
-    """Encode the answer to a MULTIFETCH from those to its fetches."""
-    return encode_messages(ErrorCode.NONE, b"".join(answers))
+def encode_several(responses: Sequence[bytes]) -> bytes:
+    """Combine FETCH responses into a MULTIFETCH response."""
+    return encode_messages(ErrorCode.NONE, b"".join(responses))
 
 
 def encode_offsets(offsets: Sequence[int]) -> bytes:
@@ -185,5 +185,5 @@ def encode_offsets(offsets: Sequence[int]) -> bytes:
 
 
 def encode_count(count: int) -> bytes:
-    """Encode the answer to CREATE and DELETE."""
+    """Encode a CREATE or DELETE response."""
     return encode_messages(ErrorCode.NONE, struct.pack(">ii", 1, count))

@@ -1,9 +1,8 @@
-"""What the two ways to talk to Jafka have in common: bytes pile up until a request is whole, then it is answered.
+"""Connection handling shared by Jafka's binary and HTTP protocols.
 
-What was announced takes no memory, only what came. Anything that is no request, or cannot be done and has no error of
-its own, ends the connection in silence; earlier answers still leave. A request is done in steps: while it is others'
-turn, or the peer does not take its answers, nothing is read from it. What was begun is done to its end, even if the
-peer is gone.
+Only received bytes take memory, not declared lengths. A failure without an error code closes the connection after the
+earlier responses. Requests run in time slices and finish even if the client disconnects. Reading pauses while a request
+is suspended or the client does not read its responses.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ _log = logging.getLogger(__name__)
 
 
 class Conversation(ABC):
-    """The `Session` of one connection. `buffer` is one for all of a listener, which each empties at once."""
+    """The `Session` of one connection. `buffer` is shared by the listener and emptied after each read."""
 
-    __slots__ = ("_buffer", "_is_finishing", "_is_over", "_peer", "_steps", "_time_slices", "channel", "pile")
+    __slots__ = ("_buffer", "_is_finishing", "_is_over", "_peer", "_steps", "_time_slices", "channel", "pending")
 
     def __init__(self, handlers: JafkaHandlers, buffer: memoryview, channel: Channel, peer: Peer) -> None:
         self._time_slices = handlers.topics.broker.time_slices
-        self._steps: Steps[None] | None = None  # of the request that is being done
+        self._steps: Steps[None] | None = None  # the request in progress
         self.channel = channel
-        self.pile = bytearray()
-        """What came and was not taken yet."""
+        self.pending = bytearray()
+        """Received bytes that are not parsed yet."""
         self._buffer = buffer
         self._peer = peer
         self._is_finishing = False
@@ -41,30 +40,30 @@ class Conversation(ABC):
 
     @abstractmethod
     def take_next(self) -> Steps[None] | None:
-        """Take one request off the pile; the steps do it and say the answer. None where no request is whole.
+        """Remove a complete request from `pending` and return the steps that handle it, or None.
 
-        Both raise `Malformed` where it is none, the steps also `KafkaError`, `OSError` where it cannot be done.
+        Raises `Malformed`. The steps may also raise `KafkaError` or `OSError`.
         """
 
     def get_buffer(self) -> memoryview:
         return self._buffer
 
     def received(self, received_bytes: int) -> None:
-        self.pile += self._buffer[:received_bytes]
+        self.pending += self._buffer[:received_bytes]
         self.resume()
 
     def resume(self) -> None:
-        """Do requests as long as they are whole, it is this peer's turn and it takes its answers."""
+        """Handle complete requests until the time slice ends or the channel is congested."""
         try:
-            self._go_on()
+            self._handle_requests()
         except (Malformed, KafkaError) as error:
-            _log.info("connection ended: %s", error, extra={"peer": self._peer.host})
+            _log.info("connection closed: %s", error, extra={"peer": self._peer.host})
             self.end()
         except Exception as error:
-            _log.error("connection ended: a request met a fault", exc_info=error, extra={"peer": self._peer.host})
+            _log.error("connection closed after an internal error", exc_info=error, extra={"peer": self._peer.host})
             self.end()
 
-    def _go_on(self) -> None:
+    def _handle_requests(self) -> None:
         is_first = True
         while self._steps is not None or self._may_begin():
             if self._steps is None:
@@ -85,7 +84,7 @@ class Conversation(ABC):
         return not (self._is_over or self.channel.is_congested)
 
     def _step(self, steps: Steps[None]) -> None:
-        """Go on with a request. One that fails ends with that, as does one that is done."""
+        """Run one step of a request."""
         self._steps = None
         try:
             next(steps)
@@ -95,12 +94,12 @@ class Conversation(ABC):
         else:
             self._steps = steps
 
-    def say(self, answer: bytes) -> None:
+    def send(self, response: bytes) -> None:
         if not self._is_over:
-            self.channel.write(answer)
+            self.channel.write(response)
 
     def ended(self) -> bool:
-        """All that came was answered already, unless the peer does not take its answers."""
+        """Close on EOF: all requests have been handled, unless the client is not reading its responses."""
         return False
 
     def finish(self) -> None:
@@ -113,7 +112,7 @@ class Conversation(ABC):
         self._is_over = True
 
     def end(self) -> None:
-        """Close the connection once the answers have left."""
+        """Close the connection after the pending responses are sent."""
         if not self._is_over:
             self._is_over = True
             self.channel.close()

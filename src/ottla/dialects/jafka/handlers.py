@@ -1,7 +1,7 @@
-"""Jafka's seven requests, done. None is the answer where Jafka says nothing; what fails otherwise ends the connection.
+"""Handlers for Jafka's seven requests.
 
-Jafka checks the names of topics where it reads and not where it writes, so that one may write outside of its
-directory. Here a topic that cannot be named so in Kafka is refused everywhere.
+Jafka validates topic names only on reads, which allows writes outside its data directory. Ottla applies Kafka's naming
+rules to every request.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ LATEST: Final = -1
 EARLIEST: Final = -2
 READ_BYTES: Final = 1024 * 1024
 REFUSED: Final = -1
-"""The answer to a DELETE with a wrong password."""
+"""The result of a DELETE with a wrong password."""
 
 
 class JafkaHandlers:
-    """Answers requests. `is_password` says whether a DELETE may be done; `random_below` chooses a partition."""
+    """Handles requests. `is_password` authorizes a DELETE, and `random_below` chooses a partition."""
 
     __slots__ = ("_is_password", "_max_answer_bytes", "_random_below", "topics")
 
@@ -59,9 +59,9 @@ class JafkaHandlers:
         self._max_answer_bytes = max_answer_bytes
 
     def handle(self, request: Request) -> Steps[bytes | None]:
-        """Do a request, whose answer comes last, None for none.
+        """Return a request's response, or None if it has none.
 
-        Raises `KafkaError`, `Malformed`, `OSError` to end the connection.
+        Raises `KafkaError`, `Malformed` or `OSError` to close the connection.
         """
         if isinstance(request, Produce):
             yield from self.produce(request)
@@ -82,29 +82,29 @@ class JafkaHandlers:
         return None
 
     def produce(self, request: Produce) -> Steps[None]:
-        """Check a set and append all of it, or nothing. Raises `KafkaError`, `OSError`."""
+        """Validate and append a message set. Raises `KafkaError` or `OSError`."""
         _check_name(request.topic)
         check_not_internal(request.topic)
         yield from self.topics.produce(request.topic, partial(self._choose, request), request.messages)
 
     def _choose(self, request: Produce) -> Partition:
-        """The partition that is meant; its topic is made where it is missing."""
+        """Return the target partition, creating the topic if necessary."""
         number = request.partition
         if number == ANY_PARTITION:
-            self.topics.partition(request.topic, 0)  # so that there is a number of partitions
+            self.topics.partition(request.topic, 0)  # creates the topic
             topic = self.topics.broker.find_topic(request.topic)
             number = self._random_below(len(topic.partitions)) if topic is not None else 0
         return self.topics.partition(request.topic, number)
 
     def _multi_fetch(self, requests: Sequence[Fetch]) -> Steps[bytes]:
-        """What is found later has to do with the room that the others leave."""
-        answers: list[bytes] = []
+        """Run fetches in order, within one shared response size limit."""
+        responses: list[bytes] = []
         left_bytes = self._max_answer_bytes
         for request in requests:
-            answers.append((yield from self._fetch(request, left_bytes)))
-            left_bytes = max(0, left_bytes - len(answers[-1]))
+            responses.append((yield from self._fetch(request, left_bytes)))
+            left_bytes = max(0, left_bytes - len(responses[-1]))
             yield
-        return encode_several(answers)
+        return encode_several(responses)
 
     def _fetch(self, request: Fetch, left_bytes: int) -> Steps[bytes]:
         if not is_legal_topic_name(request.topic):
@@ -138,7 +138,7 @@ class JafkaHandlers:
         _check_name(request.topic)
         check_not_internal(request.topic)
         if request.partitions < 0:
-            raise Malformed(f"{request.partitions} partitions")
+            raise Malformed(f"invalid partition count {request.partitions}")
         return self.topics.create(request.topic, request.partitions)
 
     def _delete(self, request: Delete) -> int:
@@ -150,11 +150,11 @@ class JafkaHandlers:
 
 def _check_name(topic: str) -> None:
     if not is_legal_topic_name(topic):
-        raise InvalidTopicException(f"a topic cannot be named {topic!r}")
+        raise InvalidTopicException(f"invalid topic name {topic!r}")
 
 
 def _read(log: ByteLog, position: int, max_bytes: int) -> Steps[bytes]:
-    """Read bytes, some at a time. Raises as `ByteLog.read`, though not for what goes while it is read."""
+    """Read in chunks. Raises like `ByteLog.read`, but stops early if the data is deleted meanwhile."""
     parts = [log.read(position, min(max_bytes, READ_BYTES))]
     left_bytes = max_bytes - len(parts[0])
     while left_bytes > 0 and len(parts[-1]) == READ_BYTES:

@@ -1,8 +1,8 @@
-"""Jafka's endpoint for those who have HTTP only: a POST appends its body as one message.
+"""Jafka's HTTP endpoint: a POST appends its body as one message.
 
-`key: PRODUCE` (or `request_key`), `topic` and `partition` (0 to 1024) are headers, the path means nothing. The answer
-is 200 and `OK`, also for the names of other requests, with which nothing is done. Everything that is not understood
-ends the connection, a method other than POST with 405. Bodies need a Content-Length.
+The headers are `key: PRODUCE` (or `request_key`), `topic`, `partition` (0 to 1024) and Content-Length; the path is
+ignored. The response is 200 `OK`, also for other request keys, which do nothing. A malformed request closes the
+connection, and a method other than POST gets 405.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NOT_POST: Final = b"POST METHOD REQUIRED"
 
 
 class JafkaHttpDialect:
-    """Makes sessions that share the handlers and a buffer."""
+    """Creates sessions that share the handlers and a receive buffer."""
 
     __slots__ = ("buffer", "handlers", "max_body_bytes")
 
@@ -47,48 +47,48 @@ class JafkaHttpSession(Conversation):
         self._dialect = dialect
 
     def take_next(self) -> Steps[None] | None:
-        head_end = self.pile.find(HEAD_END, 0, MAX_HEAD_BYTES)
+        head_end = self.pending.find(HEAD_END, 0, MAX_HEAD_BYTES)
         if head_end < 0:
-            if len(self.pile) >= MAX_HEAD_BYTES:
-                raise Malformed("a head without an end")
+            if len(self.pending) >= MAX_HEAD_BYTES:
+                raise Malformed(f"the HTTP headers exceed {MAX_HEAD_BYTES} bytes")
             return None
-        method, is_old, headers = _parse_head(bytes(self.pile[:head_end]))
+        method, is_http_1_0, headers = _parse_head(bytes(self.pending[:head_end]))
         if method != "POST":
-            self._say("405 Method Not Allowed", NOT_POST, stays=False)
+            self._send_response("405 Method Not Allowed", NOT_POST, keep_alive=False)
             self.end()
             return None
         body_at = head_end + len(HEAD_END)
         body_end = body_at + _length(headers, self._dialect.max_body_bytes)
-        if len(self.pile) < body_end:
+        if len(self.pending) < body_end:
             return None
-        body = bytes(self.pile[body_at:body_end])
-        del self.pile[:body_end]
-        return self._answer(headers, body, is_old=is_old)
+        body = bytes(self.pending[body_at:body_end])
+        del self.pending[:body_end]
+        return self._handle(headers, body, is_http_1_0=is_http_1_0)
 
-    def _answer(self, headers: dict[str, str], body: bytes, *, is_old: bool) -> Steps[None]:
-        yield from self._do(headers, body)
-        wish = headers.get("connection", "close" if is_old else "keep-alive").lower()
-        self._say("200 OK", b"OK", stays=wish != "close")
-        if wish == "close":
+    def _handle(self, headers: dict[str, str], body: bytes, *, is_http_1_0: bool) -> Steps[None]:
+        yield from self._produce(headers, body)
+        connection = headers.get("connection", "close" if is_http_1_0 else "keep-alive").lower()
+        self._send_response("200 OK", b"OK", keep_alive=connection != "close")
+        if connection == "close":
             self.end()
 
-    def _do(self, headers: dict[str, str], body: bytes) -> Steps[None]:
+    def _produce(self, headers: dict[str, str], body: bytes) -> Steps[None]:
         key = headers.get("key", headers.get("request_key", ""))
         if key not in RequestType.__members__:
-            raise Malformed(f"{key!r} is no request")
+            raise Malformed(f"{key!r} is not a valid request")
         topic, partition = headers.get("topic", ""), headers.get("partition", "")
         if not partition.isdecimal() or len(partition) > MAX_DIGITS or int(partition) > MAX_PARTITION:
-            raise Malformed(f"{partition!r} is no partition")
+            raise Malformed(f"{partition!r} is not a valid partition")
         if key == RequestType.PRODUCE.name:
             yield from self._dialect.handlers.produce(Produce(topic, int(partition), build_set([body])))
 
-    def _say(self, status: str, body: bytes, *, stays: bool) -> None:
-        connection = "keep-alive" if stays else "close"
+    def _send_response(self, status: str, body: bytes, *, keep_alive: bool) -> None:
+        connection = "keep-alive" if keep_alive else "close"
         head = (
             f"HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=UTF-8\r\nContent-Length: {len(body)}\r\n"
             f"Connection: {connection}\r\n\r\n"
         )
-        self.say(head.encode("ascii") + body)
+        self.send(head.encode("ascii") + body)
 
 
 def _parse_head(head: bytes) -> tuple[str, bool, dict[str, str]]:
@@ -96,12 +96,12 @@ def _parse_head(head: bytes) -> tuple[str, bool, dict[str, str]]:
     first, *lines = head.decode("latin-1").split("\r\n")
     words = first.split(" ")
     if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        raise Malformed(f"{first[:80]!r} is no HTTP request")
+        raise Malformed(f"{first[:80]!r} is not a valid HTTP request")
     headers: dict[str, str] = {}
     for line in lines:
         name, colon, value = line.partition(":")
         if not colon:
-            raise Malformed(f"{line[:80]!r} is no header")
+            raise Malformed(f"{line[:80]!r} is not a valid header")
         headers[name.strip().lower()] = value.strip()
     return words[0], words[2] == "HTTP/1.0", headers
 
@@ -109,5 +109,5 @@ def _parse_head(head: bytes) -> tuple[str, bool, dict[str, str]]:
 def _length(headers: dict[str, str], max_bytes: int) -> int:
     text = headers.get("content-length", "0")
     if "transfer-encoding" in headers or not text.isdecimal() or len(text) > MAX_DIGITS or int(text) > max_bytes:
-        raise Malformed("a body of no or too great a length")
+        raise Malformed(f"expected a Content-Length of at most {max_bytes} and no Transfer-Encoding")
     return int(text)

@@ -1,6 +1,6 @@
-"""The password for DELETE as Jafka's configuration has it: `plain:x`, `md5:<hex>` or `crc32:<decimal>`.
+"""Jafka's DELETE password: `plain:x`, `md5:<hex>` or `crc32:<decimal>`.
 
-None of these is safe; whoever listens knows it. It keeps topics from being deleted by mistake.
+Clients send it in clear text, so it only prevents accidental deletion.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from hmac import compare_digest
 
 
 def password_check(configured: str | None) -> Callable[[str], bool]:
-    """Return what says whether a password is right; without a configured one all are. Raises `ValueError`."""
+    """Return a password predicate, which accepts anything if none is configured. Raises `ValueError`."""
     if not configured:
         return lambda password: True
     kind, colon, secret = configured.partition(":")
     if not colon or kind not in ("plain", "md5", "crc32"):
-        raise ValueError(f"{configured!r} is none of plain:<password>, md5:<hex>, crc32:<decimal>")
+        raise ValueError("expected plain:<password>, md5:<hex> or crc32:<decimal>")
 
     def is_right(password: str) -> bool:
         data = password.encode()

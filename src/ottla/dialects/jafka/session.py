@@ -1,8 +1,4 @@
-"""One connection that speaks Jafka: sizes and bodies in, answers out, in order.
-
-A size of 4 bytes, then exactly so many; a size that is not positive or above the limit ends the connection before
-anything else comes.
-"""
+"""Framing of Jafka's binary protocol. An invalid size prefix closes the connection immediately."""
 
 from __future__ import annotations
 
@@ -16,11 +12,11 @@ from ottla.dialects.session import Channel, Peer
 
 SIZE_BYTES: Final = 4
 COPIED_BYTES: Final = 64 * 1024
-"""Requests of up to so many bytes are copied off the pile, and then faster to look at; larger ones take it over."""
+"""Requests up to this size are copied, which makes parsing faster. Larger ones take over the buffer."""
 
 
 class JafkaDialect:
-    """Makes sessions that share the handlers and a buffer."""
+    """Creates sessions that share the handlers and a receive buffer."""
 
     __slots__ = ("buffer", "handlers", "max_request_bytes")
 
@@ -43,23 +39,23 @@ class JafkaSession(Conversation):
         self._dialect = dialect
 
     def take_next(self) -> Steps[None] | None:
-        if len(self.pile) < SIZE_BYTES:
+        if len(self.pending) < SIZE_BYTES:
             return None
-        size = int.from_bytes(self.pile[:SIZE_BYTES], "big", signed=True)
+        size = int.from_bytes(self.pending[:SIZE_BYTES], "big", signed=True)
         if not 0 < size <= self._dialect.max_request_bytes:
-            raise Malformed(f"a request of {size} bytes")
+            raise Malformed(f"invalid request size {size} (expected 1 to {self._dialect.max_request_bytes})")
         end = SIZE_BYTES + size
-        if len(self.pile) < end:
+        if len(self.pending) < end:
             return None
         if size > COPIED_BYTES:
-            frame, self.pile = self.pile, self.pile[end:]
-            return self._do(memoryview(frame)[SIZE_BYTES:end])
-        small = bytes(self.pile[SIZE_BYTES:end])
-        del self.pile[:end]
-        return self._do(small)
+            frame, self.pending = self.pending, self.pending[end:]
+            return self._handle(memoryview(frame)[SIZE_BYTES:end])
+        small = bytes(self.pending[SIZE_BYTES:end])
+        del self.pending[:end]
+        return self._handle(small)
 
-    def _do(self, frame: bytes | memoryview) -> Steps[None]:
+    def _handle(self, frame: bytes | memoryview) -> Steps[None]:
         request = yield from decode_request(frame)
-        answer = yield from self._dialect.handlers.handle(request)
-        if answer is not None:
-            self.say(answer)
+        response = yield from self._dialect.handlers.handle(request)
+        if response is not None:
+            self.send(response)

@@ -1,4 +1,1 @@
-"""The lite dialect: a broker's protocol in five requests, small enough to be read in one sitting.
-
-Read `codec` (bytes to requests), then `handlers` (requests to the broker), then `session` (the conversation).
-"""
+"""The lite protocol: five unversioned requests. Read `codec`, then `handlers`, then `session`."""

@@ -1,17 +1,7 @@
-"""Bytes to requests, and answers to bytes. Integers are unsigned and big-endian.
+"""Request decoding and response encoding. `docs/lite.md` specifies the format.
 
-A request is a type (2 bytes) and its fields, with no length before it; `k ‖ x` is a length of k bytes and x so long:
-
-    1 Produce      topic (2 ‖ n)  partition (4)  count (4)  count × value (4 ‖ n)   -> count (4)  base offset (8)
-    2 Fetch        topic (2 ‖ n)  partition (4)  start offset (8)                   -> count (4)  count × value (4 ‖ n)
-    3 CreateTopic  topic (2 ‖ n)  partitions (4)                                    -> partitions (4)
-    4 FetchWait    as Fetch, then max wait ms (4)  min records (4)  max bytes (4)   -> as Fetch
-    5 Offsets      topic (2 ‖ n)  partition (4)                                     -> first (8)  next (8)
-
-An error takes the place of an answer: ffffffff, which is no count, then (4 ‖ n) a code (2) and a message.
-
-`read_request` is a generator: it yields how many bytes it needs next and is sent exactly those. So it can be fed from
-a socket in whatever pieces come, and nothing is stored for bytes that a client only announced.
+Requests have no length prefix, so `read_request` is a generator: it yields the number of bytes that it needs and is
+sent exactly those. No memory is allocated for a length that a client merely declares.
 """
 
 from __future__ import annotations
@@ -25,8 +15,7 @@ from typing import Final
 from ottla.errors import InvalidRequest, KafkaError, MessageTooLarge, UnsupportedVersion
 
 CODES: Final = {2: 2, 3: 3, 10: 10, 17: 42, 18: 10, 35: 35, 37: 42, 42: 42, 56: 56}
-"""Kafka's error codes and what is told here: 2 corrupt, 3 unknown topic or partition, 10 too large, 35 unknown request
-type, 42 malformed, 56 storage. All others become 65535."""
+"""Maps Kafka's error codes to the subset that this protocol uses. All others become 65535."""
 CHUNK_BYTES: Final = 16 * 1024
 SIZE: Final = struct.Struct(">I")
 
@@ -40,7 +29,7 @@ class Produce:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Fetch, and FetchWait: a Fetch is one that waits for nothing."""
+    """Fetch or FetchWait; a plain Fetch has no wait."""
 
     topic: str
     partition: int
@@ -66,9 +55,9 @@ Request = Produce | Fetch | CreateTopic | Offsets
 
 
 def read_request(max_bytes: int, batch_bytes: Callable[[str, int], int]) -> Generator[int, bytes, Request]:
-    """Read one request. Raises `KafkaError` for what is none, and for a Produce of more than `max_bytes`.
+    """Read one request. Raises `KafkaError` if it is malformed or a Produce exceeds `max_bytes`.
 
-    `batch_bytes` tells what a partition takes at once, or raises. Values beyond are read and not kept.
+    `batch_bytes` returns a partition's batch size limit, or raises. Values beyond it are read and discarded.
     """
     kind = _number((yield 2))
     if not 1 <= kind <= 5:
@@ -89,36 +78,36 @@ def read_request(max_bytes: int, batch_bytes: Callable[[str, int], int]) -> Gene
 
 
 def _read_values(max_bytes: int, batch_bytes: Callable[[], int]) -> Generator[int, bytes, list[bytes]]:
-    """Ask for as much at a time as is sure to come: there is a size for each value that follows."""
+    """Read the values, reading ahead by no more than the four bytes that each remaining value must have."""
     count = _number((yield 4))
     if count == 0:
         raise InvalidRequest("a Produce needs at least one record")
     if 4 * count > max_bytes:
-        raise MessageTooLarge(f"a Produce may have {max_bytes} bytes")
-    refusal: KafkaError = MessageTooLarge("a Produce has more than one batch of the topic may have")
+        raise MessageTooLarge(f"the Produce request exceeds {max_bytes} bytes")
+    rejection: KafkaError = MessageTooLarge("the values exceed the topic's max.message.bytes")
     try:
-        room = batch_bytes()
+        capacity = batch_bytes()
     except KafkaError as error:
-        refusal, room = error, -1
+        rejection, capacity = error, -1
     values: list[bytes] = []
     data, position, left = b"", 0, max_bytes - 4 * count
-    for behind in reversed(range(count)):
+    for remaining in reversed(range(count)):
         if len(data) < position + 4:
-            data, position = data[position:] + (yield position + 4 - len(data) + min(4 * behind, CHUNK_BYTES)), 0
+            data, position = data[position:] + (yield position + 4 - len(data) + min(4 * remaining, CHUNK_BYTES)), 0
         (size,) = SIZE.unpack_from(data, position)
         left -= size
         if left < 0:
-            raise MessageTooLarge(f"a Produce may have {max_bytes} bytes")
+            raise MessageTooLarge(f"the Produce request exceeds {max_bytes} bytes")
         end = position + 4 + size
         if len(data) < end:
-            data, end = data[position:] + (yield end - len(data) + min(4 * behind, CHUNK_BYTES)), 4 + size
+            data, end = data[position:] + (yield end - len(data) + min(4 * remaining, CHUNK_BYTES)), 4 + size
             position = 0
-        room -= 4 + size
-        if room >= 0:
+        capacity -= 4 + size
+        if capacity >= 0:
             values.append(data[position + 4 : end])
         position = end
-    if room < 0:
-        raise refusal
+    if capacity < 0:
+        raise rejection
     return values
 
 
@@ -127,7 +116,7 @@ def _number(data: bytes) -> int:
 
 
 def encode_values(values: Sequence[bytes]) -> bytes:
-    """Encode what stands behind a count."""
+    """Encode length-prefixed values."""
     return b"".join(struct.pack(">I", len(value)) + value for value in values)
 
 

@@ -1,7 +1,7 @@
-"""Requests to calls on the broker. An answer comes now or later; either way it is given to `reply`.
+"""Maps lite requests to broker calls. Every response, immediate or deferred, is passed to `reply`.
 
-A record is its value here: what other clients wrote besides (keys, headers, times) is left out, a null value is empty.
-Fetch gives what consumers may see, and its answer has no offsets: ask for Offsets where compaction left gaps.
+Records are reduced to their values, and a null value is empty. Fetch responses carry no offsets, so clients of
+compacted topics need the Offsets request.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ottla.errors import KafkaError, MessageTooLarge, UnknownServerError
 from ottla.model import TopicPartition
 from ottla.records.builder import BatchBuilder
 
-VALUES_A_STEP: Final = 256
+VALUES_PER_STEP: Final = 256
 
 _log = logging.getLogger(__name__)
 
@@ -31,12 +31,12 @@ Reply = Callable[[bytes | KafkaError], None]
 
 
 def handle(request: Request, broker: Broker, reply: Reply) -> ValueFetch | None:
-    """Do what is asked. Raises `KafkaError`, or replies with an error. It may still go on when this returns."""
+    """Start handling a request. An error is either raised as `KafkaError` or passed to `reply`."""
     if isinstance(request, Fetch):
         return _fetch(request, broker, reply)
     if isinstance(request, Produce):
         broker.time_slices.run(
-            _append(request, broker), partial(_when_appended, request, reply), partial(_refuse, reply)
+            _append(request, broker), partial(_when_appended, request, reply), partial(_reply_with_error, reply)
         )
     elif isinstance(request, CreateTopic):
         _create(request, broker, reply)
@@ -60,17 +60,17 @@ def _fetch(request: Fetch, broker: Broker, reply: Reply) -> ValueFetch:
 
 
 def _append(request: Produce, broker: Broker) -> Steps[Ticket]:
-    """Append all values as one batch: they get offsets in a row, or none of them any."""
+    """Append all values atomically, as one batch."""
     check_not_internal(request.topic)
     max_message_bytes = broker.partition(request.topic, request.partition).config.max_message_bytes
     batch, now_ms = BatchBuilder(), broker.clock.wall_ms()
     for number, value in enumerate(request.values, 1):
         batch.append(now_ms, None, value)
         if batch.size_in_bytes > max_message_bytes:
-            raise MessageTooLarge("more than one batch of the topic may have")
-        if number % VALUES_A_STEP == 0:
+            raise MessageTooLarge("the values exceed the topic's max.message.bytes")
+        if number % VALUES_PER_STEP == 0:
             yield
-    partition = broker.partition(request.topic, request.partition)  # as it is now, some turns later
+    partition = broker.partition(request.topic, request.partition)  # the topic may have changed meanwhile
     return broker.append(partition, memoryview(bytearray(batch.build())))
 
 
@@ -78,14 +78,14 @@ def _when_appended(request: Produce, reply: Reply, ticket: Ticket) -> None:
     _when_durable(ticket, struct.pack(">IQ", len(request.values), ticket.base_offset), reply)
 
 
-def _refuse(reply: Reply, error: Exception) -> None:
+def _reply_with_error(reply: Reply, error: Exception) -> None:
     if not isinstance(error, KafkaError):
-        _log.error("a request met a fault", exc_info=error)
+        _log.error("internal error while handling a request", exc_info=error)
     reply(error if isinstance(error, KafkaError) else UnknownServerError())
 
 
 def _create(request: CreateTopic, broker: Broker, reply: Reply) -> None:
-    """Create a topic; one that is there stays as it is."""
+    """Create a topic unless it exists."""
     check_not_internal(request.topic)
     if (topic := broker.find_topic(request.topic)) is not None:
         return reply(struct.pack(">I", len(topic.partitions)))
@@ -96,8 +96,8 @@ def _create(request: CreateTopic, broker: Broker, reply: Reply) -> None:
     _when_durable(committed.ticket, struct.pack(">I", created.num_partitions), reply)
 
 
-def _when_durable(ticket: Ticket | None, answer: bytes, reply: Reply) -> None:
+def _when_durable(ticket: Ticket | None, response: bytes, reply: Reply) -> None:
     if ticket is None or ticket.is_durable:
-        reply(answer)
+        reply(response)
     else:
-        ticket.on_done(lambda: reply(ticket.error or answer))
+        ticket.on_done(lambda: reply(ticket.error or response))

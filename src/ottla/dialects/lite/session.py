@@ -1,8 +1,7 @@
-"""The conversation on one connection: feed the reader, answer, close.
+"""One lite connection.
 
-One request is answered per connection, as its clients may read to the end of the stream; with `keep_alive` the next one
-follows on the same connection. Whoever ends his sending after a request still gets the answer. While an answer is due,
-little is read. With `errors_close` a mistake is met with silence and a close, in place of an error.
+Unless `keep_alive` is set, it closes after one response, because clients may read until the end of the stream. A client
+that half-closes still gets its response. With `errors_close`, an error closes the connection silently.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
 PIECES_AT_ONCE: Final = 16
-"""More than a request has, unless it is large."""
+"""Reads before the time slice is checked; enough for any small request."""
 LARGE_PIECE_BYTES: Final = 512
-"""For each so many bytes a piece, which may have many values, counts once more."""
+"""A read counts once more for each this many bytes, because it may hold many values."""
 
 
 class LiteDialect:
-    """Makes sessions that serve `broker`. All receive into one buffer, which each empties at once."""
+    """Creates sessions. They share one receive buffer, which each empties immediately."""
 
     def __init__(self, broker: Broker, *, keep_alive: bool, errors_close: bool, max_request_bytes: int) -> None:
         self.broker = broker
@@ -33,7 +32,7 @@ class LiteDialect:
         self.buffer = memoryview(bytearray(64 * 1024))
 
     def batch_bytes(self, topic: str, partition: int) -> int:
-        """How large a batch of a partition may be. Raises `UnknownTopicOrPartition`."""
+        """Return a partition's batch size limit. Raises `UnknownTopicOrPartition`."""
         return self.broker.partition(topic, partition).config.max_message_bytes
 
     def connect(self, channel: Channel, peer: Peer) -> LiteSession:
@@ -48,7 +47,7 @@ class LiteSession:
         self._channel = channel
         self._received = bytearray()
         self._fetch: ValueFetch | None = None
-        self._is_busy = self._is_feeding = self._is_over = False  # busy: an answer is due
+        self._is_busy = self._is_feeding = self._is_over = False  # busy: a response is pending
         self._is_last = not dialect.keep_alive
         self._expect_request()
 
@@ -64,8 +63,8 @@ class LiteSession:
         self.resume()
 
     def resume(self) -> None:
-        """Feed the reader what it needs, as long as there is that much, it is our turn, and nothing else is due."""
-        turns = self._dialect.broker.time_slices
+        """Feed the decoder until input runs out, the time slice ends or a response is pending."""
+        time_slices = self._dialect.broker.time_slices
         pieces = 0
         self._is_feeding = True
         while not (self._is_busy or self._is_over or self._channel.is_congested):
@@ -73,16 +72,16 @@ class LiteSession:
                 self._channel.resume_reading()
                 break
             pieces += 1 + self._needed // LARGE_PIECE_BYTES
-            if pieces > PIECES_AT_ONCE and turns.is_over():
-                turns.wait(self.resume)
-                self._channel.pause_reading()  # lest the peer's end be read before what it had sent until then is done
+            if pieces > PIECES_AT_ONCE and time_slices.is_over():
+                time_slices.wait(self.resume)
+                self._channel.pause_reading()  # defer EOF until the buffered requests are handled
                 break
             piece = bytes(self._received[: self._needed])
             del self._received[: self._needed]
             self._feed(piece)
         is_working = self._is_busy and self._fetch is None and bool(self._received)
         if is_working or len(self._received) > max(self._needed, len(self._dialect.buffer)):
-            self._channel.pause_reading()  # where we work, also lest the peer's end be read before the next request
+            self._channel.pause_reading()  # also defers EOF until the next request is handled
         self._is_feeding = False
 
     def ended(self) -> bool:
@@ -104,29 +103,29 @@ class LiteSession:
     def _feed(self, piece: bytes) -> None:
         try:
             self._needed = self._reading.send(piece)
-        except StopIteration as whole:
+        except StopIteration as decoded:
             self._is_busy = True
             self._expect_request()
             try:
-                fetch = handle(whole.value, self._dialect.broker, self._answer)
+                fetch = handle(decoded.value, self._dialect.broker, self._respond)
                 self._fetch = fetch if self._is_busy else None
             except KafkaError as error:
-                self._answer(error)
+                self._respond(error)
         except KafkaError as error:
-            self._is_last = True  # where the next request would begin is not known
-            self._answer(error)
+            self._is_last = True  # the start of the next request is unknown
+            self._respond(error)
 
-    def _answer(self, answer: bytes | KafkaError) -> None:
+    def _respond(self, response: bytes | KafkaError) -> None:
         self._is_busy = False
         self._fetch = None
         if self._is_over:
             return
-        if isinstance(answer, bytes):
-            self._channel.write(answer)
+        if isinstance(response, bytes):
+            self._channel.write(response)
         elif self._dialect.errors_close:
             self._is_last = True
         else:
-            self._channel.write(encode_error(answer))
+            self._channel.write(encode_error(response))
         if self._is_last:
             self._end()
         elif not self._is_feeding:
