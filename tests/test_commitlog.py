@@ -112,7 +112,7 @@ def test_offsets_that_do_not_follow_each_other_are_told_and_left_alone(path: str
     with CommitLog(write(path, data)) as log:
         assert isinstance(log.problem, WrongOffset)
         assert list(log.read()) == RECORDS
-        with pytest.raises(WrongOffset, match="at byte 47 has offset 0 where 3 must follow"):
+        with pytest.raises(WrongOffset, match="at byte 47 has offset 0, expected 3"):
             log.append(b"more")
     assert Path(path).read_bytes() == data
     assert isinstance(check_log(path).problem, WrongOffset)

@@ -1,16 +1,15 @@
-"""A commit log in one plain file: append a value, get its offset; read from an offset on.
+"""A commit log in a single file: append a value to get its offset, and read from any offset.
 
-The file is records back to back, nothing around them, integers big-endian:
+The file is a plain sequence of records with big-endian integers:
 
-    0 offset (8, unsigned): 0, 1, 2 ...    8 size of the value (4, unsigned)    12 value
+    offset (8 bytes, unsigned, consecutive from 0)    value size (4 bytes, unsigned)    value
 
-There is no checksum, so damage inside a value is not noticed. Beside it lies `<path>.index`, entries of offset (8) and
-position (8) for one record in every few KiB. It only makes reading start sooner: it is checked at the start, rebuilt
-when it is missing or differs, and never decides what is read.
+There is no checksum, so corruption inside a value is not detected. `<path>.index` holds an offset (8 bytes) and a
+position (8 bytes) for every few KiB of records. It only speeds up seeks, and is rebuilt on opening if it is missing or
+wrong.
 
-An offset is given out after its record is on the disk, and readers see records from then on. What a crash left half
-written at the end is cut off at the next start. `read_log` and `check_log` read a file as it lies there, changing
-nothing.
+A record is durable before its offset is returned and before readers see it. Opening the log truncates an incomplete
+last record left by a crash. `read_log` and `check_log` never modify the file.
 """
 
 from __future__ import annotations
@@ -51,52 +50,61 @@ class TornTail(CorruptMessage):
 
 
 class WrongOffset(CorruptMessage):
-    """A record has not the offset that follows the one before it. `position` is where it stands."""
+    """The record at byte `position` does not have the next consecutive offset."""
 
     def __init__(self, position: int, expected: int, found: int) -> None:
-        super().__init__(f"the record at byte {position} has offset {found} where {expected} must follow")
+        super().__init__(f"the record at byte {position} has offset {found}, expected {expected}")
         self.position = position
 
 
-class _Place(NamedTuple):
-    """Where a record stands: its value begins at `position` + 12 and ends at `end`."""
+class _Span(NamedTuple):
+    """A record's location. Its value spans from `position` + 12 to `end`."""
 
     offset: int
     position: int
     end: int
 
 
-def _places(file: File, position: int, end: int) -> Iterator[_Place]:
-    """Walk the records in a stretch of a file, values unread. Raises `TornTail`. A size is believed only if it fits."""
+def _spans(file: File, position: int, end: int) -> Iterator[_Span]:
+    """Iterate over the record headers in a byte range. Raises `TornTail` if a record extends past `end`."""
     chunk, chunk_at = b"", position
     while position < end:
         if position + _HEADER.size > end:
             raise TornTail(position)
         if not chunk_at <= position <= chunk_at + len(chunk) - _HEADER.size:
             chunk, chunk_at = file.pread(min(_CHUNK_BYTES, end - position), position), position
-            if len(chunk) < _HEADER.size:  # somebody cut the file meanwhile
+            if len(chunk) < _HEADER.size:  # the file was truncated concurrently
                 raise TornTail(position)
         offset, size = _HEADER.unpack_from(chunk, position - chunk_at)
         record_end = position + _HEADER.size + size
         if record_end > end:
             raise TornTail(position)
-        yield _Place(offset, position, record_end)
+        yield _Span(offset, position, record_end)
         position = record_end
 
 
-def _value(file: File, place: _Place) -> bytes:
-    size = place.end - place.position - _HEADER.size
-    value = file.pread(size, place.position + _HEADER.size)
+def _value(file: File, span: _Span) -> bytes:
+    size = span.end - span.position - _HEADER.size
+    value = file.pread(size, span.position + _HEADER.size)
     if len(value) < size:
-        raise TornTail(place.position)
+        raise TornTail(span.position)
     return value
 
 
 def read_log(path: str, start_offset: int = 0, *, filesystem: FileSystem | None = None) -> Iterator[LogRecord]:
-    """Iterate the records of a file that nobody needs to own: all with an offset of `start_offset` or more.
+    """Read a commit log without locking it or checking the order of its offsets.
 
-    Offsets are taken as they are, in whatever order. Raises `OSError` when there is no such file; at the end `TornTail`
-    where the last record is cut, also when it and all before it lie below `start_offset`.
+    Args:
+        path: The log file.
+        start_offset: Records with lower offsets are skipped.
+        filesystem: Defaults to the local file system.
+
+    Returns:
+        An iterator over the records in file order.
+
+    Raises:
+        OSError: The file cannot be read.
+        TornTail: During iteration, if the last record is incomplete, even below `start_offset`.
     """
     return _read(_open(path, filesystem), start_offset)
 
@@ -107,16 +115,16 @@ def _open(path: str, filesystem: FileSystem | None) -> File:
 
 def _read(file: File, start_offset: int) -> Iterator[LogRecord]:
     try:
-        for place in _places(file, 0, file.size()):
-            if place.offset >= start_offset:
-                yield LogRecord(place.offset, _value(file, place))
+        for span in _spans(file, 0, file.size()):
+            if span.offset >= start_offset:
+                yield LogRecord(span.offset, _value(file, span))
     finally:
         file.close()
 
 
 @dataclass(frozen=True)
 class CheckResult:
-    """What a file holds: `count` good records in `valid_bytes`, and what is wrong behind them, if anything."""
+    """The result of `check_log`: `count` valid records in `valid_bytes`, and the `problem` after them, if any."""
 
     count: int
     valid_bytes: int
@@ -125,7 +133,14 @@ class CheckResult:
 
 
 def check_log(path: str, *, filesystem: FileSystem | None = None) -> CheckResult:
-    """Check a file from its beginning: every record whole, offsets 0, 1, 2 ... Raises `OSError`."""
+    """Check that the records in `path` are complete and numbered consecutively from 0.
+
+    Returns:
+        The valid prefix and the first problem.
+
+    Raises:
+        OSError: The file cannot be read.
+    """
     file = _open(path, filesystem)
     try:
         scan = _Scan(DEFAULT_INDEX_INTERVAL_BYTES)
@@ -136,7 +151,7 @@ def check_log(path: str, *, filesystem: FileSystem | None = None) -> CheckResult
 
 
 class _Scan:
-    """One pass over a file: how much of it is good, and the index that it should have."""
+    """One pass over a file that finds its valid prefix and builds its index."""
 
     def __init__(self, interval_bytes: int) -> None:
         self.next_offset = 0
@@ -146,19 +161,19 @@ class _Scan:
 
     def run(self, file: File) -> None:
         try:
-            for place in _places(file, 0, file.size()):
-                if place.offset != self.next_offset:
-                    self.problem = WrongOffset(place.position, self.next_offset, place.offset)
+            for span in _spans(file, 0, file.size()):
+                if span.offset != self.next_offset:
+                    self.problem = WrongOffset(span.position, self.next_offset, span.offset)
                     return
-                self.index.add(place.offset, place.position)
+                self.index.add(span.offset, span.position)
                 self.next_offset += 1
-                self.valid_bytes = place.end
+                self.valid_bytes = span.end
         except TornTail as torn:
             self.problem = torn
 
 
 class _Index:
-    """Offsets and positions of some records, in order. Grows only, so that it may be read while it grows."""
+    """A sparse offset index. It is append-only, so it can be read during appends."""
 
     def __init__(self, interval_bytes: int) -> None:
         self._interval_bytes = interval_bytes
@@ -167,7 +182,7 @@ class _Index:
         self._positions: list[int] = []
 
     def add(self, offset: int, position: int) -> bytes:
-        """Enter a record if it is time for one. Returns the entry as it stands in the file, or nothing."""
+        """Index the record if the interval has passed. Return the encoded entry, or no bytes."""
         if position < self._next_at:
             return b""
         self._next_at = position + self._interval_bytes
@@ -176,7 +191,7 @@ class _Index:
         return _INDEX_ENTRY.pack(offset, position)
 
     def position_before(self, offset: int) -> int:
-        """A position from which reading meets `offset`."""
+        """Return the position of an indexed record at or before `offset`."""
         entry = bisect_right(self._offsets, offset) - 1
         return self._positions[entry] if entry >= 0 else 0
 
@@ -185,14 +200,14 @@ class _Index:
 
 
 class CommitLog:
-    """A commit log that this process owns. Methods may be called from any thread.
+    """A commit log opened for exclusive writing. Thread-safe.
 
         with CommitLog("partition-0.log") as log:
             offset = log.append(b"hello")
             for record in log.read(offset):
                 print(record.offset, record.value)
 
-    A file whose offsets do not follow each other is not changed: it is read up to there and refuses appends.
+    A file with non-consecutive offsets is not modified: it can be read up to that point, and appends fail.
     """
 
     def __init__(
@@ -203,18 +218,29 @@ class CommitLog:
         max_value_bytes: int = DEFAULT_MAX_VALUE_BYTES,
         index_interval_bytes: int = DEFAULT_INDEX_INTERVAL_BYTES,
     ) -> None:
-        """Open `path`, or make it. Raises `OSError`; `KafkaStorageError` when another process has it open."""
+        """Open or create a log.
+
+        Args:
+            path: The log file.
+            filesystem: Defaults to the local file system.
+            max_value_bytes: The largest value that can be appended.
+            index_interval_bytes: Log bytes between index entries.
+
+        Raises:
+            OSError: The file cannot be opened.
+            KafkaStorageError: Another process has it open.
+        """
         self._path = path
         self._filesystem = filesystem = filesystem or LocalFileSystem()
         self._max_value_bytes = min(max_value_bytes, MAX_SIZE)
         self._mutex = Lock()
         self._is_closed = False
-        self._refusal: CorruptMessage | KafkaStorageError | None = None
+        self._append_error: CorruptMessage | KafkaStorageError | None = None
         is_new = not filesystem.exists(path)
-        owner = filesystem.lock(path)
-        if owner is None:
+        file_lock = filesystem.lock(path)
+        if file_lock is None:
             raise KafkaStorageError(f"{path} is in use by another process")
-        self._owner = owner
+        self._file_lock = file_lock
         self._file = filesystem.open(path, create=True)
         self._index_file: File | None = None
         try:
@@ -231,14 +257,14 @@ class CommitLog:
         if isinstance(scan.problem, TornTail):
             self._file.truncate(scan.valid_bytes)
             self._file.sync()
-        self._refusal = scan.problem if isinstance(scan.problem, WrongOffset) else None
+        self._append_error = scan.problem if isinstance(scan.problem, WrongOffset) else None
         self._index = scan.index
         self._next_offset = scan.next_offset
         self._committed_bytes = scan.valid_bytes
         self._open_index()
 
     def _open_index(self) -> None:
-        """Have the index file hold what it should. Without it the log is as good, only slower to start reading."""
+        """Rewrite the index file if it is wrong. Errors are ignored because the index is optional."""
         path, wanted = self._path + ".index", self._index.to_bytes()
         with suppress(OSError):
             if not self._filesystem.exists(path) or self._filesystem.read(path) != wanted:
@@ -247,30 +273,36 @@ class CommitLog:
 
     @property
     def next_offset(self) -> int:
-        """The offset that the next value gets: so many values there are."""
+        """The offset of the next append, which equals the number of records."""
         return self._next_offset
 
     @property
     def problem(self) -> CorruptMessage | KafkaStorageError | None:
-        """Why nothing can be appended, None while all is well."""
-        return self._refusal
+        """The error that prevents appends, or None."""
+        return self._append_error
 
     def append(self, value: bytes) -> int:
-        """Append one value and return its offset once it is on the disk. Raises as `append_many`."""
+        """Append one value and return its offset once it is durable. Raises the errors of `append_many`."""
         return self.append_many([value])
 
     def append_many(self, values: Sequence[bytes]) -> int:
-        """Append values one behind the other, all of them or none; returns the offset of the first.
+        """Append `values` in order. If the call fails, none is appended.
 
-        Raises `MessageTooLarge`; `KafkaStorageError` when the disk fails, and from then on if what was half written
-        could not be removed; what `problem` says.
+        Returns:
+            The offset of the first value.
+
+        Raises:
+            MessageTooLarge: A value exceeds `max_value_bytes`.
+            KafkaStorageError: The log is closed or the write failed. If the rollback fails too, so do all later
+                appends.
+            WrongOffset: The file's offsets are not consecutive.
         """
         for value in values:
             if len(value) > self._max_value_bytes:
-                raise MessageTooLarge(f"a value of {len(value)} bytes; at most {self._max_value_bytes} are taken")
+                raise MessageTooLarge(f"a value of {len(value)} bytes exceeds the limit of {self._max_value_bytes}")
         with self._mutex:
-            if self._refusal is not None:
-                raise self._refusal.with_traceback(None)  # not with all those it was raised with before
+            if self._append_error is not None:
+                raise self._append_error.with_traceback(None)  # do not accumulate earlier tracebacks
             base_offset, position = self._next_offset, self._committed_bytes
             parts: list[bytes] = []
             for offset, value in enumerate(values, base_offset):
@@ -286,7 +318,7 @@ class CommitLog:
             return base_offset
 
     def _write(self, data: bytes, committed_bytes: int) -> None:
-        """Bring `data` to the disk, or leave the file as it was."""
+        """Write and fsync `data`, rolling back on failure."""
         try:
             self._file.append(data)
             self._file.sync()
@@ -295,50 +327,55 @@ class CommitLog:
             try:
                 self._file.truncate(committed_bytes)
             except OSError:
-                self._refusal = failure
+                self._append_error = failure
             raise failure from error
 
     def _write_index(self, entries: bytes) -> None:
         if entries and self._index_file is not None:
             try:
                 self._index_file.append(entries)
-            except OSError:  # the next start makes it anew
+            except OSError:  # rebuilt when the log is next opened
                 self._index_file.close()
                 self._index_file = None
 
     def read(self, start_offset: int = 0, *, max_count: int | None = None) -> Iterator[LogRecord]:
-        """Iterate the records from `start_offset` on, as far as they are on the disk now; above the end there are none.
+        """Iterate over the records that are durable now, without blocking appends.
 
-        Appends do not wait for readers.
+        Args:
+            start_offset: The first offset. Beyond the end, the result is empty.
+            max_count: The maximum number of records; unlimited by default.
+
+        Raises:
+            KafkaStorageError: The log is closed.
         """
         end = self._committed_bytes
         self._check_open()
         left = self._next_offset if max_count is None else max_count
-        for place in _places(self._file, self._index.position_before(start_offset), end):
+        for span in _spans(self._file, self._index.position_before(start_offset), end):
             if left <= 0:
                 return
-            if place.offset >= start_offset:
+            if span.offset >= start_offset:
                 left -= 1
-                yield LogRecord(place.offset, _value(self._file, place))
+                yield LogRecord(span.offset, _value(self._file, span))
                 self._check_open()
 
     def _check_open(self) -> None:
-        """Before each use of the file by a reader: its descriptor may be another file's by now."""
+        """Called before each read: after `close`, the descriptor may belong to another file."""
         if self._is_closed:
             raise KafkaStorageError(f"{self._path} is closed")
 
     def close(self) -> None:
-        """Close the files; all that was appended is on the disk already."""
+        """Close the files and release the lock. All appended records are already durable."""
         with self._mutex:
             if self._is_closed:
                 return
             self._is_closed = True
-            self._refusal = KafkaStorageError(f"{self._path} is closed")
+            self._append_error = KafkaStorageError(f"{self._path} is closed")
             if self._index_file is not None:
                 self._index_file.close()
                 self._index_file = None
             self._file.close()
-            self._owner.release()
+            self._file_lock.release()
 
     def __enter__(self) -> Self:
         return self

@@ -10,7 +10,7 @@ from typing import Final
 
 import pytest
 
-from ottla.cli.json_shapes import LINES, OFTEN_ABSENT, SHAPES, TOLD_BY_NAME, Shape, written
+from ottla.cli.json_shapes import BASE64_SUFFIX, LINES, OFTEN_ABSENT, SHAPES, Shape, format_shape
 from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
@@ -69,7 +69,7 @@ def misfit(shape: Shape, value: object, where: str = "", absent: tuple[str, ...]
         return next((text for text in found if text is not None), None)
     if not isinstance(value, dict):
         return f"{where} is no object"
-    names = {name.removesuffix(TOLD_BY_NAME) for name in value}
+    names = {name.removesuffix(BASE64_SUFFIX) for name in value}
     if "*" not in shape and (names - shape.keys() or shape.keys() - names - set(absent)):
         return f"{where} has {sorted(names)}, not {sorted(shape)}"
     found = (misfit(shape.get(name, shape.get("*", "text")), one, f"{where}.{name}") for name, one in value.items())
@@ -140,7 +140,7 @@ def test_json_is_as_promised(
     assert documents, "nothing was shown that could be held to the promise"
     assert documents != [[]], "nothing was shown that could be held to the promise"
     for document in documents:
-        assert misfit(SHAPES[path], document, absent=OFTEN_ABSENT.get(path, ())) is None, written(SHAPES[path])
+        assert misfit(SHAPES[path], document, absent=OFTEN_ABSENT.get(path, ())) is None, format_shape(SHAPES[path])
 
 
 def test_every_command_that_prints_json_has_made_a_promise() -> None:
@@ -149,7 +149,7 @@ def test_every_command_that_prints_json_has_made_a_promise() -> None:
 
 
 def test_a_shape_is_written_as_the_json_that_it_stands_for() -> None:
-    assert written([{"a": "text?", "b": {"*": ["number"]}}]) == '[{"a": text?, "b": {"*": [number]}}]'
+    assert format_shape([{"a": "text?", "b": {"*": ["number"]}}]) == '[{"a": text?, "b": {"*": [number]}}]'
     assert misfit([{"a": "number"}], [{"a": True}]) == "[0].a is True, not number"
     assert misfit({"a": "text"}, {"a": None}) == ".a is null"
     assert misfit({"a": "text"}, {"b": "x"}) == " has ['b'], not ['a']"

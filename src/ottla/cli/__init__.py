@@ -1,4 +1,1 @@
-"""The command line: one file per noun, an ordinary client of any Kafka-compatible cluster.
-
-`serve` alone starts a broker.
-"""
+"""The `ottla` command. `serve` runs a broker; the others read files or work with any Kafka-compatible cluster."""

@@ -1,4 +1,4 @@
-"""`ottla completion`: the script that teaches a shell our commands and options."""
+"""`ottla completion`: shell completion scripts."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import click
 from click.shell_completion import FishComplete, add_completion_class, get_completion_class
 
 
-class WholeSentences(FishComplete):
-    """Click's own script for fish cuts what it says about a word at the first comma."""
+class FishCompleteWithCommas(FishComplete):
+    """Fixes Click's fish script, which truncates descriptions at the first comma."""
 
     source_template = FishComplete.source_template.replace('string split ","', 'string split --max 1 ","')
 
 
-add_completion_class(WholeSentences)
+add_completion_class(FishCompleteWithCommas)
 
 
 @click.command()

@@ -1,7 +1,7 @@
-"""What each command prints with `--json`: the promise that docs/reference/cli.md makes and a test holds commands to.
+"""The schema of each command's `--json` output. The reference page shows it and a test enforces it.
 
-Names of fields stay as they are; new ones may come. A shape is written as the JSON itself with the kinds of values in
-place of values: `text`, `number`, `yes/no`, `any`; `?` behind it: or null. `[x]` is a list of such, `"*"` any name.
+Fields may be added but never renamed. A shape is the JSON with types instead of values: `text`, `number`, `yes/no` or
+`any`, followed by `?` if nullable. `[x]` is a list of x, and `"*"` is any field name.
 """
 
 from __future__ import annotations
@@ -204,20 +204,20 @@ SHAPES: Final[dict[str, Shape]] = {
 }
 
 LINES: Final = ("consume", "commitlog append", "commitlog read", "dump-log")
-"""Commands that print a document a line."""
+"""Commands that print one document per line."""
 
 OFTEN_ABSENT: Final = {"topics offsets": ("offset_at_time",), "decode": ("error",), "storage info": ("problem",)}
-"""Fields that are there only where they were asked for, or where there is something to say."""
+"""Fields that appear only when requested or applicable."""
 
-TOLD_BY_NAME: Final = "_base64"
-"""Where a key or value is not UTF-8, its name has this behind it and the text is base64."""
+BASE64_SUFFIX: Final = "_base64"
+"""Suffix of a key or value field that is base64-encoded because it is not UTF-8."""
 
 
-def written(shape: Shape) -> str:
-    """Return a shape as it stands on the page."""
+def format_shape(shape: Shape) -> str:
+    """Format a shape for the reference page."""
     if isinstance(shape, str):
         return shape
     if isinstance(shape, list):
-        return f"[{', '.join(map(written, shape))}]"
-    fields = ", ".join(f'"{name}": {written(one)}' for name, one in shape.items())
+        return f"[{', '.join(map(format_shape, shape))}]"
+    fields = ", ".join(f'"{name}": {format_shape(one)}' for name, one in shape.items())
     return f"{{{fields}}}"

@@ -1,8 +1,4 @@
-"""The entry point `ottla`: answers what needs no parser itself and leaves the rest to `commands`.
-
-A broker must start and a version must appear in a blink, so `serve` and `--version` are taken here before anything
-heavy is imported.
-"""
+"""The `ottla` entry point. `serve` and `--version` are dispatched before Click is imported, for fast startup."""
 
 from __future__ import annotations
 
@@ -11,17 +7,23 @@ import sys
 from collections.abc import Sequence
 from io import TextIOWrapper
 
-from ottla.cli.common.process import drop_output, exit_on_interrupt, open_missing_streams, raise_on_interrupt
+from ottla.cli.common.process import (
+    drop_output,
+    exit_on_interrupt,
+    flush_streams,
+    open_missing_streams,
+    raise_on_interrupt,
+)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run one command and exit: 0 done, 1 the answer is no, 2 wrong use, 3 the cluster cannot be reached."""
+    """Run one command and exit: 0 done, 1 failed, 2 usage error, 3 cluster unreachable."""
     words = list(sys.argv[1:] if arguments is None else arguments)
     exit_on_interrupt()
     open_missing_streams()
     out = sys.stdout
     if isinstance(out, TextIOWrapper):
-        out.reconfigure(errors="backslashreplace")  # a terminal that cannot show a name is no reason to fail
+        out.reconfigure(errors="backslashreplace")  # do not fail on characters that the terminal cannot encode
     try:
         code = _run(words)
         out.flush()
@@ -29,13 +31,14 @@ def main(arguments: Sequence[str] | None = None) -> None:
         drop_output(out)
         code = 0
     finally:
+        flush_streams()
         raise_on_interrupt()
     sys.exit(code)
 
 
 def _run(words: list[str]) -> int:
     if words[:1] == ["serve"]:
-        gc.disable()  # until the broker is ready: a start makes much and leaves little behind
+        gc.disable()  # until the broker is ready: startup allocates many objects but little garbage
         from ottla.cli.serve import main as serve
 
         return serve(words[1:])

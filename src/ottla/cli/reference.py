@@ -1,6 +1,6 @@
-"""The reference page `docs/reference/cli.md`, made from the commands' own tables of arguments and options.
+"""Generates `docs/reference/cli.md` from the command definitions.
 
-`python -m ottla.cli.reference docs/reference` writes it; a test holds the page in the tree to what this makes.
+Run `python -m ottla.cli.reference docs/reference`. A test checks that the committed page is current.
 """
 
 from __future__ import annotations
@@ -15,38 +15,34 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import ClientOption
-from ottla.cli.json_shapes import LINES, SHAPES, written
+from ottla.cli.json_shapes import LINES, SHAPES, format_shape
 from ottla.cli.registry import COMMANDS, cli
 from ottla.cli.serve import serve_parser
+from ottla.client.properties import PROPERTIES
 
 HEAD: Final = """\
 # The command line
 
-This page is made from the commands themselves by `python -m ottla.cli.reference docs/reference`. `ottla COMMAND --help`
-says the same.
+Generated from the commands by `python -m ottla.cli.reference docs/reference`; `ottla COMMAND --help` shows the same
+text. [Using the command line](../command-line.md) covers client properties, input formats, limits and signals.
 
-Every command but `ottla serve` is an ordinary client: it works on any Kafka-compatible cluster. Each takes `-b` or
-`--bootstrap HOST:PORT[,...]`, which says where that is; else the environment variable `OTTLA_BOOTSTRAP` does, else it
-is `localhost:9092`. The commands that read files (`decode`, `commitlog` apart from `import` and `export`, `storage`,
-`dump-log`) need none.
+Data goes to standard output and messages to standard error. Tables are aligned on a terminal and tab-separated
+elsewhere, with `-` for a missing value.
 
-Data goes to standard output, talk to standard error. Tables are for people: on a terminal they have rules, elsewhere
-they are columns with tabs between, with `-` for what is not known. A closed pipe ends a command in silence; Ctrl-C ends
-it with code 130 after it has said where it was.
+`--json` output is stable: fields may be added but are never renamed. The schemas below show types instead of values:
+`text`, `number`, `yes/no` (a boolean) or `any`, followed by `?` if nullable; `"*"` is any field name. A key, value or
+header value that is not UTF-8 is base64-encoded in a field with the suffix `_base64`; `ottla decode` always uses hex.
+`offset_at_time` and `error` may be absent when they do not apply.
 
-`--json` is for programs: names of fields stay as they are, new ones may be added. Each command's JSON is shown with
-the kinds of its values in their places: `text`, `number`, `yes/no` (true, false) or `any`, with `?` behind what may be
-null; `"*"` stands for any name. Keys, values and headers of records that are not UTF-8 have `_base64` behind their
-names and are in base64; `ottla decode` gives all of them in hex. `offset_at_time` and `error` are there where they were
-asked for or there is one.
-
-| exit code | means |
+| Exit code | Meaning |
 |--:|---|
-| 0 | done |
-| 1 | the answer is no, or some of it failed; a line for each failure says why, with Kafka's name for the error |
-| 2 | wrong use; a line says what is wrong |
-| 3 | the cluster cannot be reached; the line names the addresses that were tried |
-| 130 | ended by Ctrl-C |
+| 0 | Done |
+| 1 | Failed or partly failed; each failure is reported in one line, with Kafka's error name |
+| 2 | Usage error |
+| 3 | Cluster unreachable; the message lists the addresses tried |
+| 129, 130, 143 | Stopped by SIGHUP, Ctrl-C or SIGTERM |
+
+Commands that connect to a cluster work with any Kafka-compatible one, and accept these options:
 """
 
 LINE_CHARACTERS: Final = 116
@@ -54,17 +50,26 @@ LINE_CHARACTERS: Final = 116
 
 def cli_page() -> str:
     """Return `cli.md`."""
-    return HEAD + "\n" + _serve_section() + "".join(_sections())
+    context = dict(leaf_commands())["cluster"]
+    shared = [option.get_help_record(context) for option in context.command.params if isinstance(option, ClientOption)]
+    return (
+        HEAD
+        + _options([record for record in shared if record])
+        + "\n"
+        + _serve_section()
+        + "".join(_sections())
+        + _properties_section()
+    )
 
 
 def leaf_commands() -> Iterator[tuple[str, click.Context]]:
-    """Yield every command that does something with its path (`topics create`), in the order of the table."""
+    """Yield the path (`topics create`) and context of every runnable command, in registry order."""
     root = click.Context(cli, info_name="ottla")
     for name in COMMANDS:
         command = cli.get_command(root, name)
         assert command is not None
         if name == "serve":
-            continue  # it has a parser of its own
+            continue  # uses argparse
         context = click.Context(command, parent=root, info_name=name)
         if not isinstance(command, click.Group):
             yield name, context
@@ -74,7 +79,7 @@ def leaf_commands() -> Iterator[tuple[str, click.Context]]:
 
 
 def example_lines(context: click.Context) -> Sequence[str]:
-    """Return the command lines that end a command's help."""
+    """Return the examples in a command's help."""
     lines = (context.command.epilog or "").splitlines()
     return [line.strip() for line in lines if line.startswith("  ")]
 
@@ -95,6 +100,14 @@ def _sections() -> Iterator[str]:
         yield _examples(example_lines(context))
 
 
+def _properties_section() -> str:
+    rows = (
+        f"| `{name}` | {', '.join(f'`{alias}`' for alias in row.aliases)} |\n"
+        for name, row in sorted(PROPERTIES.items())
+    )
+    return "\n## Client properties\n\n| Property | Also accepted |\n|---|---|\n" + "".join(rows)
+
+
 def _serve_section() -> str:
     parser = serve_parser()
     records = [
@@ -108,7 +121,7 @@ def _serve_section() -> str:
 
 
 def _prose(command: click.Command) -> str:
-    """The docstring; what stands in columns there stays so."""
+    """Return the command's help as Markdown, keeping preformatted blocks."""
     paragraphs = cleandoc(command.help or "").split("\n\n")
     return "\n\n".join(_paragraph(paragraph) for paragraph in paragraphs)
 
@@ -130,12 +143,12 @@ def _options(records: Sequence[tuple[str, str]]) -> str:
 
 
 def _json(path: str) -> str:
-    """What `--json` prints, over as many lines as it needs."""
+    """Return the wrapped schema of the command's `--json` output."""
     shape = SHAPES.get(path)
     if shape is None:
         return ""
-    lines = textwrap.wrap(written(shape), LINE_CHARACTERS, break_long_words=False, break_on_hyphens=False)
-    each = ", a line each" if path in LINES else ""
+    lines = textwrap.wrap(format_shape(shape), LINE_CHARACTERS, break_long_words=False, break_on_hyphens=False)
+    each = ", one object per line" if path in LINES else ""
     return f"\nJSON{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
 
 

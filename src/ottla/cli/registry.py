@@ -1,4 +1,4 @@
-"""The table of commands. A command's module is imported when it is run, so that help and completion come at once."""
+"""The command registry. A command's module is imported on first use, which keeps help and completion fast."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ottla.cli.common.signals import INTERRUPTED
 
 PROGRAM: Final = "ottla"
 COMPLETE_VARIABLE: Final = "_OTTLA_COMPLETE"
-"""Where a shell says that it wants to know what could come next."""
+"""Set by a shell to request completions."""
 
 
 class Entry(NamedTuple):
-    """Where a command is defined, and what the overview says about it."""
+    """A command's location and its summary in the overview."""
 
     module: str
     attribute: str
@@ -28,29 +28,35 @@ class Entry(NamedTuple):
 
 COMMANDS: Final = {
     "serve": Entry("ottla.cli.registry", "serve", "Run a broker."),
-    "topics": Entry("ottla.cli.commands.topics", "topics", "Create, list, describe, alter, grow and delete topics."),
+    "topics": Entry(
+        "ottla.cli.commands.topics", "topics", "Create, list, describe, alter, grow, trim and delete topics."
+    ),
     "produce": Entry("ottla.cli.commands.produce", "produce", "Send lines, files or JSON to a topic."),
-    "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records of topics."),
-    "groups": Entry("ottla.cli.commands.groups", "groups", "Show groups, members and lag; set offsets back; delete."),
+    "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records from topics."),
+    "groups": Entry(
+        "ottla.cli.commands.groups", "groups", "Show groups, members and lag; reset offsets; delete groups."
+    ),
     "configs": Entry(
         "ottla.cli.commands.configs", "configs", "Get, set and unset settings of topics, brokers and groups."
     ),
     "cluster": Entry("ottla.cli.commands.cluster", "cluster", "Show brokers, features and API versions."),
-    "ping": Entry("ottla.cli.commands.ping", "ping", "Measure the round trip to a broker and show what it speaks."),
+    "ping": Entry("ottla.cli.commands.ping", "ping", "Measure a broker's round-trip time and show its API versions."),
     "ready": Entry("ottla.cli.commands.ready", "ready", "Wait until a cluster serves clients."),
-    "decode": Entry("ottla.cli.commands.decode", "decode", "Show what a consumer sees in the bytes of a log."),
+    "decode": Entry(
+        "ottla.cli.commands.decode", "decode", "Show the records that a consumer would read from a log file."
+    ),
     "commitlog": Entry(
         "ottla.cli.commands.commitlog", "commitlog", "Append to, read and check plain commit log files."
     ),
     "perf": Entry("ottla.cli.commands.perf.command", "perf", "Measure throughput and latency with a bounded load."),
-    "storage": Entry("ottla.cli.commands.storage", "storage", "Look at, check and repair a log directory."),
-    "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Show what the files of a log directory hold."),
+    "storage": Entry("ottla.cli.commands.storage", "storage", "Inspect, verify and repair a log directory."),
+    "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Dump segments, indexes, snapshots and checkpoints."),
     "completion": Entry("ottla.cli.completion", "completion", "Print the completion script for a shell."),
 }
 
 
 class Commands(click.Group):
-    """Commands that are found by the table."""
+    """A group that loads its commands from `COMMANDS`."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -64,13 +70,13 @@ class Commands(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the overview from the table, importing nothing."""
+        """Write the overview without importing any command."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, entry.summary) for name, entry in COMMANDS.items()])
 
 
-def _show_version(ctx: click.Context, parameter: click.Parameter, is_asked: bool) -> None:
-    if is_asked:
+def _show_version(ctx: click.Context, parameter: click.Parameter, is_set: bool) -> None:
+    if is_set:
         from ottla._build import version_line
 
         click.echo(version_line())
@@ -79,7 +85,7 @@ def _show_version(ctx: click.Context, parameter: click.Parameter, is_asked: bool
 
 @click.command(
     cls=Commands,
-    epilog="Exit codes: 0 done, 1 the answer is no or partly failed, 2 wrong use, 3 the cluster cannot be reached.",
+    epilog="Exit codes: 0 done, 1 failed or partly failed, 2 usage error, 3 cluster unreachable.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.option(
@@ -88,15 +94,12 @@ def _show_version(ctx: click.Context, parameter: click.Parameter, is_asked: bool
 def cli() -> None:
     """Ottla: a Kafka-compatible broker, and a command line for any Kafka-compatible cluster.
 
-    Where the cluster is: -b HOST:PORT with each command, or OTTLA_BOOTSTRAP; else localhost:9092.
+    Select the cluster with -b HOST:PORT, --profile NAME or OTTLA_BOOTSTRAP. The default is localhost:9092.
     """
 
 
 def run_command(words: Sequence[str]) -> int:
-    """Run one command; return its exit code. Wrong use is one line that names the help to read.
-
-    Raises `BrokenPipeError` when nobody reads a help any more.
-    """
+    """Run one command and return its exit code. Raises `BrokenPipeError` if stdout's reader has exited."""
     completing = os.environ.get(COMPLETE_VARIABLE)
     if completing:
         from click.shell_completion import shell_complete
@@ -112,11 +115,11 @@ def run_command(words: Sequence[str]) -> int:
     except BrokenPipeError:
         raise
     except (click.ClickException, OSError) as error:
-        return _complain(error)
+        return _report_error(error)
     return 0
 
 
-def _complain(error: click.ClickException | OSError) -> int:
+def _report_error(error: click.ClickException | OSError) -> int:
     from ottla.cli.common.output import FAILED, describe_os_error, say, say_error
 
     if isinstance(error, OSError):
@@ -141,7 +144,7 @@ def _one_line(error: click.ClickException) -> str:
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def serve(arguments: tuple[str, ...]) -> None:
-    """Run a broker; `ottla serve --help` says how."""
+    """Run a broker; see `ottla serve --help`."""
     from ottla.cli.serve import main
 
     sys.exit(main(list(arguments)))

@@ -61,7 +61,7 @@ def ottla(address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
 
 
 def test_a_topic_from_creation_to_deletion(ottla: Ottla) -> None:
-    assert ottla("topics", "create", "life", "-p", "2") == (0, "life (2 partitions, 1 copy) created\n", "")
+    assert ottla("topics", "create", "life", "-p", "2") == (0, "life (2 partitions, 1 replica) created\n", "")
     assert ottla("topics", "create", "life").code == 1
     assert ottla("topics", "create", "life", "--if-not-exists").code == 0
     assert ottla("topics", "grow", "life", "3") == (0, "life has 3 partitions\n", "")
@@ -235,7 +235,7 @@ def test_a_missing_topic_is_exit_code_1_and_one_line(ottla: Ottla, words: tuple[
     assert err.count("\n") == 1
     assert "nope" not in out
     if words[0] == "perf":  # which needs a topic that was made for it
-        assert "`ottla topics create nope` makes it" in err
+        assert "try: ottla topics create nope" in err
 
 
 UNREACHABLE = [

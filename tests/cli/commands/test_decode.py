@@ -70,4 +70,4 @@ def test_an_aborted_transaction_has_two_numbers(log: Path, capsys: pytest.Captur
     code, _, err = run(capsys, str(log), "--read-committed", "--aborted", "7")
 
     assert code == 2
-    assert "is no PRODUCER:OFFSET" in err
+    assert "expected PRODUCER:OFFSET" in err

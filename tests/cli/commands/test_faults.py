@@ -180,8 +180,8 @@ def test_a_broker_that_falls_silent_halfway_is_not_ready(ottla: Ottla) -> None:
 def test_one_dead_address_of_two_is_a_partial_failure(ottla: Ottla) -> None:
     with broker_in_thread() as running:
         code, out, err = ottla("ping", "-b", f"127.0.0.1:1,{running.address}")
-    assert (code, err) == (1, "ottla: no answer from 127.0.0.1:1: connection refused\n")
-    assert out.startswith(f"{running.address} answers")
+    assert (code, err) == (1, "ottla: no response from 127.0.0.1:1: connection refused\n")
+    assert out.startswith(f"{running.address} responds")
 
 
 # ---- nobody who reads
@@ -317,7 +317,7 @@ def test_a_word_that_no_request_can_carry_is_wrong_use(ottla: Ottla, words: tupl
         assert ottla("topics", "create", "t", "-b", running.address).code == 0
         code, out, err = ottla(*words, "-b", running.address, stdin=b"x\n")
     assert (code, out, err.count("\n")) == (2, "", 1)
-    assert "is no text in UTF-8" in err or "more than a request can carry" in err
+    assert "is not valid UTF-8" in err or "exceeds the protocol" in err
 
 
 @pytest.mark.parametrize("words", [("--null", "\udcff"), ("--format", "\udcff%s")], ids=["null", "format"])
@@ -378,5 +378,5 @@ def test_what_was_not_created_is_told_as_json_too(ottla: Ottla) -> None:
         assert ottla("topics", "create", "old", "--if-not-exists", "-b", running.address) == (
             0,
             "",
-            "old exists already\n",
+            "old already exists\n",
         )

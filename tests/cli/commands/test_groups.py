@@ -197,15 +197,13 @@ def test_offsets_are_set_within_what_the_log_has(
 def test_an_offset_that_the_log_has_not_is_the_nearest_one_and_said_to_be(ottla: Ottla, address: str) -> None:
     """Kafka's tool warns as well; a number that was mistyped shall not look like done."""
     commit(address, "far", p0=1)
+    assert ottla("groups", "reset", "far", "--to", "99").err == "shared-0 ends at 3, and 99 is after that: using 3\n"
     assert (
-        ottla("groups", "reset", "far", "--to", "99").err == "shared-0 ends at 3, and 99 is behind that: taken is 3\n"
+        ottla("groups", "reset", "far", "--to", "-99").err == "shared-0 begins at 0, and -96 is before that: using 0\n"
     )
     assert (
-        ottla("groups", "reset", "far", "--to", "-99").err
-        == "shared-0 begins at 0, and -96 is before that: taken is 0\n"
-    )
-    assert (
-        ottla("groups", "reset", "far", "--to", "@2099-01-01").err == "shared-0 has no record that late: taken is 3\n"
+        ottla("groups", "reset", "far", "--to", "@2099-01-01").err
+        == "shared-0 has no record at or after that time: using 3\n"
     )
     assert ottla("groups", "reset", "far", "--to", "2").err == ""
 
@@ -261,7 +259,7 @@ def test_a_group_that_has_committed_nothing_has_no_lag(ottla: Ottla, address: st
 
 def test_a_group_does_not_wait_for_a_topic_that_is_not_there(ottla: Ottla) -> None:
     code, out, err = ottla("consume", "nope", "--group", "patient")
-    assert (code, out, err) == (1, "", "ottla: topic 'nope' does not exist; `ottla topics list` shows what does\n")
+    assert (code, out, err) == (1, "", "ottla: topic 'nope' does not exist; see `ottla topics list`\n")
 
 
 def test_a_reset_may_be_for_some_partitions_or_a_new_topic(ottla: Ottla, address: str) -> None:

@@ -21,7 +21,7 @@ def test_an_address_that_is_advertised_and_leads_nowhere_is_named(capsys: pytest
     with broker_in_thread({"advertised.listeners": "PLAINTEXT://127.0.0.1:1"}) as running:
         assert ping(running.address) == 1
         out, err = capsys.readouterr()
-        assert out.startswith(f"{running.address} answers")
+        assert out.startswith(f"{running.address} responds")
         assert err == (
             "ottla: a broker there advertises 127.0.0.1:1, which cannot be reached from here (connection refused): "
             "clients will fail; see advertised.listeners\n"

@@ -1,4 +1,4 @@
-"""`ottla cluster`: brokers, features, and the API versions that are served beside those that this client knows."""
+"""`ottla cluster`: brokers, features, and the API versions that the broker and this client support."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 
 @click.command(epilog=examples("ottla cluster", "ottla cluster --versions", "ottla cluster --json"))
-@click.option("--versions", "show_versions", is_flag=True, help="Also the versions of every API.")
+@click.option("--versions", "show_versions", is_flag=True, help="Also show the versions of every API.")
 @json_option
 @bootstrap_option
 def cluster(show_versions: bool, as_json: bool, bootstrap: str) -> None:
@@ -81,7 +81,7 @@ def features_json(served: ApiVersionsResponse) -> dict[str, dict[str, int | None
 
 
 def versions_json(served: ApiVersionsResponse) -> list[dict[str, object]]:
-    """Return what is served beside what is known here, by API key; None where one side has nothing."""
+    """Return the broker's and the client's version range for each API key; None if unsupported."""
     ranges: dict[int, list[int]] = {row.api_key: [row.min_version, row.max_version] for row in served.api_keys}
     known: dict[int, list[int]] = {int(key): [api.min_version, api.max_version] for key, api in API.items()}
     return [

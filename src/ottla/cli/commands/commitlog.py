@@ -1,6 +1,6 @@
-"""`ottla commitlog`: plain commit log files (`ottla.commitlog`), and the way from them to topics and back.
+"""`ottla commitlog`: work with plain commit log files (`ottla.commitlog`), and copy them to and from topics.
 
-`append` owns the file, repairs what a crash left and prints offsets. `read` and `verify` change nothing.
+`append` and `export` lock the file and truncate an incomplete last record. The other commands do not modify it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 BATCH_COUNT: Final = 1000
 PATIENCE_MS: Final = 900
-LOOK_AGAIN_MS: Final = 200
+POLL_MS: Final = 200
 
 from_option = click.option(
     "--from",
@@ -55,7 +55,7 @@ partition_option = click.option(
 
 @click.group()
 def commitlog() -> None:
-    """Append to, read and check commit log files: offset, size, value, back to back."""
+    """Append to, read and check commit log files: sequences of offset, size and value."""
 
 
 @commitlog.command(
@@ -63,9 +63,9 @@ def commitlog() -> None:
 )
 @click.argument("file", type=click.Path(dir_okay=False))
 @click.argument("values", nargs=-1, metavar="[VALUE]...")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def append(file: str, values: tuple[str, ...], as_json: bool) -> None:
-    """Append VALUEs to FILE, else the lines of standard input; print the offset of each once it is on the disk."""
+    """Append VALUEs, or lines of standard input, to FILE. Each offset is printed once its record is durable."""
 
     async def work() -> int:
         with CommitLog(file) as log:
@@ -89,10 +89,10 @@ def _append(log: CommitLog, values: Sequence[bytes], *, as_json: bool) -> None:
 @commitlog.command(epilog=examples("ottla commitlog read values.log --from 1 --offsets"))
 @click.argument("file", type=click.Path(exists=True, dir_okay=False))
 @from_option
-@click.option("-o", "--offsets", "with_offsets", is_flag=True, help="The offset and a tab before each value.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line.")
+@click.option("-o", "--offsets", "with_offsets", is_flag=True, help="Print the offset and a tab before each value.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def read(file: str, start_offset: int, with_offsets: bool, as_json: bool) -> None:
-    """Print the values in FILE, a line each; a torn end is told after the good records."""
+    """Print the values in FILE, one per line. An incomplete last record is reported after the valid ones."""
 
     async def work() -> int:
         out = sys.stdout.buffer
@@ -123,7 +123,7 @@ def _as_json(record: LogRecord) -> dict[str, object]:
 @click.argument("file", type=click.Path(exists=True, dir_okay=False))
 @json_option
 def verify(file: str, as_json: bool) -> None:
-    """Check that the records of FILE are whole and numbered 0, 1, 2 ... Changes nothing."""
+    """Check that the records in FILE are complete and numbered consecutively from 0. Does not modify FILE."""
 
     async def work() -> int:
         result = check_log(file)
@@ -156,7 +156,7 @@ def verify(file: str, as_json: bool) -> None:
 @json_option
 @bootstrap_option
 def import_(file: str, topic: str, partition: int, start_offset: int, acks: str, as_json: bool, bootstrap: str) -> None:
-    """Send the values in FILE to a partition of TOPIC, in their order."""
+    """Send the values in FILE to a partition of TOPIC, in order."""
     from ottla.client.producer.producer import (  # the commands on files alone come without a client
         Producer,
         ProducerSettings,
@@ -202,10 +202,10 @@ async def _send_all(producer: Producer, to: TopicPartition, records: Iterator[Lo
 @json_option
 @bootstrap_option
 def export(topic: str, file: str, partition: int, start_offset: int, as_json: bool, bootstrap: str) -> None:
-    """Append the values of a partition of TOPIC to FILE, up to what is there now.
+    """Append the values of a partition of TOPIC to FILE, up to the current end offset.
 
-    Such a file has only values: keys, headers and times are left out, null values become empty, and offsets count on
-    from those that FILE has.
+    A commit log holds only values: keys, headers and timestamps are dropped, null values become empty, and offsets
+    continue from the end of FILE.
     """
 
     from ottla.client.consumer.consumer import Consumer
@@ -235,7 +235,7 @@ async def _export(consumer: Consumer, partition: TopicPartition, start_offset: i
     consumer.seek(partition, position)
     count = 0
     while position < end:
-        batch = await consumer.next_batch(timeout_ms=LOOK_AGAIN_MS)  # what is left may be no records but markers
+        batch = await consumer.next_batch(timeout_ms=POLL_MS)  # only transaction markers may remain
         if batch is not None:
             values = [record.value or b"" for record in batch.records if record.offset < end]
             for some in _slices(values):

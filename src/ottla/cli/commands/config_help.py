@@ -1,4 +1,4 @@
-"""What the settings tables say of a setting, for people; the reference page `settings.md` is made from the same."""
+"""Setting descriptions for `ottla configs explain`, from the same tables as the settings reference."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ottla.config.reference import SECTIONS, facts
 
 
 class Explained(NamedTuple):
-    """One setting in words."""
+    """The description of one setting."""
 
     name: str
     scope: str
@@ -24,5 +24,5 @@ def explained(pattern: str) -> Iterator[Explained]:
     for _, _, scope, table in SECTIONS:
         for name, setting in table.items():
             if fnmatchcase(name, pattern):
-                told = "; ".join(facts(setting)).replace("`", "")
-                yield Explained(name, scope.value, told, sentence(scope, name) or "")
+                summary = "; ".join(facts(setting)).replace("`", "")
+                yield Explained(name, scope.value, summary, sentence(scope, name) or "")

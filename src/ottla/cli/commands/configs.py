@@ -14,16 +14,16 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.errors import KafkaError
 
 ALL_BROKERS: Final = "default"
-"""How a person names the defaults of all brokers."""
+"""The resource name for cluster-wide broker defaults."""
 
-_OWN_SOURCES: Final = (
+_DYNAMIC_SOURCES: Final = (
     ConfigSource.TOPIC,
     ConfigSource.GROUP,
     ConfigSource.BROKER,
     ConfigSource.BROKER_LOGGER,
     ConfigSource.CLUSTER,
 )
-"""Values that were set at run time and can be unset."""
+"""Sources of dynamic values, which can be unset."""
 
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 
@@ -32,31 +32,31 @@ _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 def configs() -> None:
     """Get, set and unset settings of topics, brokers and groups.
 
-    A resource is `topic NAME`, `group NAME`, `broker NODE_ID`, or `broker default` for what holds for all brokers; and
-    `logger NODE_ID` for how much a broker's loggers say.
+    A resource is `topic NAME`, `group NAME`, `broker NODE_ID`, `broker default` for cluster-wide defaults, or `logger
+    NODE_ID` for a broker's log levels.
     """
 
 
-def told(resource: ConfigResource) -> str:
-    """Name a resource as a person does."""
+def _label(resource: ConfigResource) -> str:
+    """Format a resource as it is written on the command line."""
     kind = "logger" if resource.type is ResourceType.BROKER_LOGGER else resource.type.name.lower()
     return f"{kind} {resource.name or ALL_BROKERS}"
 
 
 def resource_of(kind: str, name: str) -> ConfigResource:
-    """Return the resource that a person named. Raises `click.BadParameter`."""
+    """Parse a resource from the command line. Raises `click.BadParameter`."""
     if kind == "topic":
         return ConfigResource.topic(name)
     if kind == "group":
         return ConfigResource.group(name)
     if kind == "logger":
         if not name.isdecimal():
-            raise click.BadParameter(f"{name!r} is no node id; a number is expected")
+            raise click.BadParameter(f"invalid node id {name!r}; expected a number")
         return ConfigResource.logger(int(name))
     if name == ALL_BROKERS:
         return ConfigResource.broker(None)
     if not name.isdecimal():
-        raise click.BadParameter(f"{name!r} is no node id; a number or {ALL_BROKERS!r} is expected")
+        raise click.BadParameter(f"invalid node id {name!r}; expected a number or {ALL_BROKERS!r}")
     return ConfigResource.broker(int(name))
 
 
@@ -70,11 +70,11 @@ def resource_of(kind: str, name: str) -> ConfigResource:
 @click.argument("kind", type=_KIND)
 @click.argument("name")
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
-@click.option("-a", "--all", "show_all", is_flag=True, help="Also settings that have their default.")
+@click.option("-a", "--all", "show_all", is_flag=True, help="Include settings at their default value.")
 @json_option
 @bootstrap_option
 def get(kind: str, name: str, keys: tuple[str, ...], show_all: bool, as_json: bool, bootstrap: str) -> None:
-    """Show the settings of a resource: those that were made, with --all every one, or the KEYs named."""
+    """Show a resource's non-default settings, the given KEYs, or with --all every setting."""
     resource = resource_of(kind, name)
 
     async def work() -> int:
@@ -123,7 +123,7 @@ def _value_text(entry: ConfigEntry) -> str | None:
 @json_option
 @bootstrap_option
 def set_(kind: str, name: str, settings: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Set settings; others stay as they are."""
+    """Change the given settings and keep all others."""
     _alter(bootstrap, resource_of(kind, name), parse_settings(settings), as_json=as_json)
 
 
@@ -134,7 +134,7 @@ def set_(kind: str, name: str, settings: tuple[str, ...], as_json: bool, bootstr
 @json_option
 @bootstrap_option
 def unset(kind: str, name: str, keys: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Take settings back to their defaults."""
+    """Reset settings to their defaults."""
     _alter(bootstrap, resource_of(kind, name), dict.fromkeys(keys), as_json=as_json)
 
 
@@ -142,7 +142,7 @@ def unset(kind: str, name: str, keys: tuple[str, ...], as_json: bool, bootstrap:
 @click.argument("patterns", nargs=-1, required=True, metavar="KEY...")
 @json_option
 def explain(patterns: tuple[str, ...], as_json: bool) -> None:
-    """Say what settings mean: type, default, where they may be changed. KEYs may have * in them; asks no cluster."""
+    """Describe settings: purpose, type, default and scope. KEYs may contain *. Needs no cluster."""
 
     async def work() -> int:
         from ottla.cli.commands.config_help import explained
@@ -155,7 +155,7 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
                 print(f"{row.name} ({row.scope}; {row.facts})\n    {row.documentation}")
         unknown = [pattern for pattern in patterns if not any(explained(pattern))]
         if unknown:
-            raise Refused(f"no setting is called {unknown[0]!r}; try: ottla configs explain '*{unknown[0]}*'")
+            raise Refused(f"unknown setting {unknown[0]!r}; try: ottla configs explain '*{unknown[0]}*'")
         return DONE
 
     run(work())
@@ -166,7 +166,7 @@ def _alter(bootstrap: str, resource: ConfigResource, changes: Mapping[str, str |
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
             results = await admin.alter_configs({resource: changes})
-        return report_changes({told(row): result for row, result in results.items()}, "altered", as_json=as_json)
+        return report_changes({_label(row): result for row, result in results.items()}, "altered", as_json=as_json)
 
     run(work())
 
@@ -174,23 +174,23 @@ def _alter(bootstrap: str, resource: ConfigResource, changes: Mapping[str, str |
 async def describe(
     admin: Admin, resource: ConfigResource, keys: Sequence[str] | None = None
 ) -> Mapping[str, ConfigEntry]:
-    """Return settings by name. Raises `Refused` with what the cluster answered, or that it did not."""
-    answer = (await admin.describe_configs([resource], keys)).get(resource)
-    if answer is None:
-        raise Refused(f"the cluster says nothing about {told(resource)}")
-    if isinstance(answer, KafkaError):
-        raise Refused(f"{told(resource)}: {describe_error(answer)}")
-    return answer
+    """Return settings by name. Raises `Refused` if the response has an error or omits the resource."""
+    result = (await admin.describe_configs([resource], keys)).get(resource)
+    if result is None:
+        raise Refused(f"the cluster returned no result for {_label(resource)}")
+    if isinstance(result, KafkaError):
+        raise Refused(f"{_label(resource)}: {describe_error(result)}")
+    return result
 
 
 async def check_are_set(admin: Admin, resource: ConfigResource, keys: Sequence[str]) -> None:
-    """Refuse to unset what is not set, which is a misspelling more often than not (KAFKA-4480)."""
+    """Refuse to unset a key that is not set, which usually means a typo (KAFKA-4480)."""
     if not keys:
         return
     entries = await describe(admin, resource)
     for key in keys:
-        if key not in entries or not any(synonym[2] in _OWN_SOURCES for synonym in _with_fallbacks(entries[key])):
-            raise Refused(f"{told(resource)} has no setting {key!r} of its own")
+        if key not in entries or not any(synonym[2] in _DYNAMIC_SOURCES for synonym in _with_fallbacks(entries[key])):
+            raise Refused(f"{_label(resource)} has no override for {key!r} to unset")
 
 
 def _with_fallbacks(entry: ConfigEntry) -> Sequence[tuple[str, str | None, ConfigSource]]:

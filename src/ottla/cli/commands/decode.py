@@ -1,7 +1,7 @@
-"""`ottla decode`: what a consumer would see of log bytes in a file, without a broker.
+"""`ottla decode`: show the records that a consumer would read from a log file, without a broker.
 
-The bytes are those of a `.log` file or of the records field of a fetch answer. Damage is told on standard error, after
-the records before it, and makes the exit code 1.
+The input is a `.log` segment or the records field of a Fetch response. Corruption is reported on stderr after the
+records that precede it, with exit code 1.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from ottla.records.record import Record
     "--high-watermark",
     type=click.IntRange(min=0),
     metavar="OFFSET",
-    help="Records from here on are not visible; all are by default.",
+    help="Hide records at or above this offset.",
 )
-@click.option("--read-committed", is_flag=True, help="Leave out records of aborted and of open transactions.")
+@click.option("--read-committed", is_flag=True, help="Skip records of aborted and open transactions.")
 @click.option(
     "--last-stable-offset",
     type=click.IntRange(min=0),
     metavar="OFFSET",
-    help="Where the first open transaction begins.",
+    help="First offset of the earliest open transaction.",
 )
 @click.option(
     "--aborted",
     multiple=True,
     metavar="PRODUCER:OFFSET",
-    help="An aborted transaction by producer id and first offset, as Fetch answers it.",
+    help="An aborted transaction by producer id and first offset, as in a Fetch response.",
 )
 @json_option
 def decode(
@@ -64,7 +64,10 @@ def decode(
     aborted: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Show the records that a consumer sees in the log bytes of FILE (- for standard input)."""
+    """Show the records that a consumer would read from FILE (- for standard input).
+
+    FILE may have any size. A single batch is limited to 128 MiB.
+    """
     transactions = [_parse_aborted(text) for text in aborted]
 
     async def work() -> int:
@@ -100,7 +103,7 @@ def _bytes_of(file: str) -> bytes:
 def _parse_aborted(text: str) -> tuple[int, int]:
     producer_id, colon, first_offset = text.partition(":")
     if not colon or not producer_id.isdecimal() or not first_offset.isdecimal():
-        raise click.BadParameter(f"{text!r} is no PRODUCER:OFFSET")
+        raise click.BadParameter(f"expected PRODUCER:OFFSET, got {text!r}")
     return int(producer_id), int(first_offset)
 
 
@@ -117,7 +120,7 @@ def _as_json(found: Decoded, lag: int | None) -> dict[str, object]:
 
 
 def _record_json(record: Record) -> dict[str, object]:
-    """Return a record with its bytes in hex, which needs no decision about what they are."""
+    """Return a record with its key and values in hex, which suits any content."""
     return {
         "offset": record.offset,
         "timestamp": record.timestamp,
@@ -150,7 +153,7 @@ def _print(found: Decoded, lag: int | None) -> None:
 
 
 def _text(data: bytes | None) -> str | None:
-    """Return bytes as one line of text; what is no printable character is escaped."""
+    """Return bytes as one line of text, with unprintable characters escaped."""
     if data is None:
         return None
     text = data.decode("utf-8", "backslashreplace")

@@ -1,9 +1,4 @@
-"""`ottla dump-log`: what stands in the files of a log directory, as rows or as JSON. With `ottla storage`, the only
-commands that read files; no broker is asked.
-
-    ottla dump-log ottla-data/orders-0/00000000000000000000.log
-    ottla dump-log --records ottla-data/__consumer_offsets-7 --json
-"""
+"""`ottla dump-log`: print the contents of a log directory's files as text or JSON, without a broker."""
 
 from __future__ import annotations
 
@@ -34,8 +29,8 @@ from ottla.records.record import Record
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
 
-_SHOWN: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", "checkpoint", ".metadata", "quorum-state")
-"""How the files of a directory end that are shown."""
+_SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", "checkpoint", ".metadata", "quorum-state")
+"""Suffixes of the files that can be dumped."""
 
 _UUID_BYTES: Final = 16
 _COORDINATOR_LOGS: Final[dict[str, Callable[[bytes, bytes | None], CoordinatorRecord | RawCoordinatorRecord]]] = {
@@ -53,14 +48,14 @@ _COORDINATOR_LOGS: Final[dict[str, Callable[[bytes, bytes | None], CoordinatorRe
     ),
 )
 @click.argument("paths", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path))
-@click.option("--records", "with_records", is_flag=True, help="Also the records of each batch.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object per line.")
+@click.option("--records", "with_records", is_flag=True, help="Also print the records of each batch.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def dump_log(paths: tuple[Path, ...], with_records: bool, as_json: bool) -> None:
-    """Show what files hold: segments, indexes, producer snapshots, metadata snapshots, checkpoints.
+    """Dump segments, indexes, producer snapshots, metadata snapshots and checkpoints.
 
-    Of a directory all files are shown. Records of the broker's own topics are decoded. Damage ends it with 1.
+    For a directory, dumps all such files. Records of internal topics are decoded. Exits 1 if a file is corrupt.
     """
-    is_damaged = False
+    is_corrupt = False
     for path in (found for given in paths for found in _files(given)):
         rows = dump_file(LocalFileSystem(), str(path), record_reader(path) if with_records else None)
         try:
@@ -70,20 +65,20 @@ def dump_log(paths: tuple[Path, ...], with_records: bool, as_json: bool) -> None
         if not as_json:
             print_line(f"# {path}")
         for row in chain(() if first is None else (first,), rows):
-            is_damaged = is_damaged or "problem" in row or row.get("is_valid") is False
+            is_corrupt = is_corrupt or "problem" in row or row.get("is_valid") is False
             _print_row(path, row, as_json)
-    if is_damaged:
+    if is_corrupt:
         raise click.exceptions.Exit(1)
 
 
 def _files(path: Path) -> Iterator[Path]:
-    """Yield a file itself, or of a directory the files that can be shown."""
+    """Yield the file itself, or the supported files in a directory."""
     if not path.is_dir():
         yield path
         return
-    found = sorted(one for one in path.iterdir() if one.name.endswith(_SHOWN) and one.is_file())
+    found = sorted(one for one in path.iterdir() if one.name.endswith(_SUFFIXES) and one.is_file())
     if not found:
-        raise click.ClickException(f"{path} has no files that can be shown; name the directory of a partition")
+        raise click.ClickException(f"{path} has no log files; specify a partition directory")
     yield from found
 
 
@@ -100,7 +95,7 @@ def _show(value: object) -> str:
 
 
 def record_reader(path: Path) -> RecordReader:
-    """Return what reads the records of a file's topic, by the name of its directory."""
+    """Return the record decoder for a file's topic, which is taken from its directory name."""
     topic = path.absolute().parent.name.rpartition("-")[0]
     if topic == "__cluster_metadata":
         return read_metadata_record
@@ -136,7 +131,7 @@ def read_coordinator_record(
 
 
 def to_plain(value: Any) -> Any:
-    """Return a decoded message as what JSON knows: ids as text, other bytes as base64."""
+    """Convert a decoded message to JSON types: ids as text, other bytes as base64."""
     if isinstance(value, Struct):
         return {field.name: to_plain(getattr(value, field.name)) for field in type(value).SCHEMA.fields}
     if isinstance(value, bytes | memoryview):

@@ -1,6 +1,6 @@
-"""`ottla groups reset` and `forget`: what a group has committed, changed while nobody is in it.
+"""`ottla groups reset` and `forget`: change or delete a group's committed offsets.
 
-An offset that the log does not have becomes the nearest that it has, as with Kafka's tool, and that is said.
+As in Kafka's tool, an out-of-range offset is clamped to the log, with a warning.
 """
 
 from __future__ import annotations
@@ -24,66 +24,66 @@ from ottla.model import TopicPartition
 EMPTY: Final = "Empty"
 
 topic_option = click.option(
-    "-t", "--topic", "topics", multiple=True, help="Only this topic, also one that the group does not know."
+    "-t", "--topic", "topics", multiple=True, help="Only this topic, even if the group has no offsets for it."
 )
 partition_option = click.option(
     "-p", "--partition", "partitions", type=click.IntRange(min=0), multiple=True, help="Only this partition."
 )
-dry_run_option = click.option("-n", "--dry-run", is_flag=True, help="Only say what would be done.")
+dry_run_option = click.option("-n", "--dry-run", is_flag=True, help="Show the changes without applying them.")
 
 
-# ---- where to
+# ---- reset targets
 
 
 @dataclass(frozen=True, slots=True)
-class Where:
-    """Where a group shall go: a word, an offset, so far from where it is, or a time."""
+class ResetTarget:
+    """A reset target: start, end, an offset, a relative shift or a time."""
 
     text: str
     timestamp_ms: int | None = None
 
     @classmethod
-    def parse(cls, text: str) -> Where:
+    def parse(cls, text: str) -> ResetTarget:
         """Raises `click.BadParameter`."""
         if text.startswith("@"):
             return cls(text, parse_time(text[1:], SystemClock().wall_ms()))
         number = text[1:] if text[:1] in ("+", "-") else text
         if text not in ("start", "end") and not number.isdecimal():
-            raise click.BadParameter(f"{text!r} is none of start, end, OFFSET, +N, -N, @TIME", param_hint="--to")
+            raise click.BadParameter(f"expected start, end, OFFSET, +N, -N or @TIME, got {text!r}", param_hint="--to")
         return cls(text)
 
     def in_partition(self, row: PartitionLag, at_time: int | None) -> Change:
-        """Return what that means for one partition; `at_time` is the offset for the time, where there is one.
+        """Resolve the target for one partition. `at_time` is the offset found for the timestamp, if any.
 
-        Raises `Refused` where it goes by the group's place and the group has none.
+        Raises `Refused` for a relative shift without a committed offset.
         """
         beginning, end = row.beginning or 0, row.high_watermark or 0
         if self.text in ("start", "end"):
             return Change(row, beginning if self.text == "start" else end)
         if self.timestamp_ms is not None:
-            return _nearest(row, end, "has no record that late") if at_time is None else _nearest(row, at_time)
+            return _clamp(row, end, "has no record at or after that time") if at_time is None else _clamp(row, at_time)
         if self.text[0] not in "+-":
-            return _nearest(row, int(self.text))
+            return _clamp(row, int(self.text))
         if row.committed is None:
-            raise Refused(f"the group has no offset in {row.partition} to go on or back from; say an offset")
-        return _nearest(row, row.committed + int(self.text))
+            raise Refused(f"the group has no offset in {row.partition} to shift from; specify an absolute offset")
+        return _clamp(row, row.committed + int(self.text))
 
 
 class Change(NamedTuple):
-    """Where a group goes in a partition, with a remark where that is not quite what was asked."""
+    """A partition's new offset, with a remark if it differs from the requested one."""
 
     row: PartitionLag
     offset: int
     remark: str | None = None
 
 
-def _nearest(row: PartitionLag, offset: int, remark: str | None = None) -> Change:
-    """Go to the nearest offset that the log has."""
+def _clamp(row: PartitionLag, offset: int, remark: str | None = None) -> Change:
+    """Clamp an offset to the log's range."""
     beginning, end = row.beginning or 0, row.high_watermark or 0
     if offset < beginning:
         return Change(row, beginning, f"begins at {beginning}, and {offset} is before that")
     if offset > end:
-        return Change(row, end, f"ends at {end}, and {offset} is behind that")
+        return Change(row, end, f"ends at {end}, and {offset} is after that")
     return Change(row, offset, remark)
 
 
@@ -103,7 +103,7 @@ def _nearest(row: PartitionLag, offset: int, remark: str | None = None) -> Chang
     "where",
     required=True,
     metavar="WHERE",
-    help="start, end, an offset, +N or -N from where the group is, or @TIME (@-1h, @2026-05-04T12:00).",
+    help="start, end, an offset, +N or -N from the committed offset, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @topic_option
 @partition_option
@@ -119,11 +119,11 @@ def reset(
     as_json: bool,
     bootstrap: str,
 ) -> None:
-    """Set a group's offsets. Nobody may be in the group.
+    """Reset a group's offsets. The group must have no members.
 
-    Where a log does not have the offset, the nearest one that it has is taken, and a line says so.
+    An offset outside the log is replaced by the nearest valid one, with a warning.
     """
-    to = Where.parse(where)
+    to = ResetTarget.parse(where)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
@@ -131,17 +131,17 @@ def reset(
             rows = await _rows_of(admin, name, topics, partitions)
             times = await _offsets_at_time(admin, to.timestamp_ms, rows)
             changes = [to.in_partition(row, times.get(row.partition)) for row in rows]
-            answers: Mapping[TopicPartition, KafkaError | None] = {}
+            results: Mapping[TopicPartition, KafkaError | None] = {}
             if not dry_run:
                 offsets = {change.row.partition: OffsetAndMetadata(change.offset) for change in changes}
-                answers = await admin.groups.commit(name, offsets)
-        _print_changes(changes, answers, as_json=as_json)
+                results = await admin.groups.commit(name, offsets)
+        _print_changes(changes, results, as_json=as_json)
         for change in changes:
             if change.remark is not None:
-                say(f"{change.row.partition} {change.remark}: taken is {change.offset}")
+                say(f"{change.row.partition} {change.remark}: using {change.offset}")
         if dry_run:
-            say("nothing was changed; leave out --dry-run to do it")
-        return failed_rows((str(partition), error) for partition, error in answers.items())
+            say("nothing was changed; omit --dry-run to apply")
+        return failed_rows((str(partition), error) for partition, error in results.items())
 
     run(work())
 
@@ -157,9 +157,9 @@ async def _check_is_idle(admin: Admin, name: str) -> None:
 
 
 async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: Sequence[int]) -> Sequence[PartitionLag]:
-    """Return what shall change: all that the group has committed, or the topics and partitions that are named.
+    """Return the partitions to reset: the selected ones, or all with a committed offset.
 
-    Raises `Refused` for a partition that is not there, and when nothing is left.
+    Raises `Refused` for an unknown partition or an empty selection.
     """
     wanted: list[TopicPartition] = []
     for topic in topics:
@@ -171,7 +171,7 @@ async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: S
         if row.high_watermark is not None and (not topics or row.partition.topic in topics)
     ]
     if not rows:
-        raise Refused(f"group {name!r} has committed nothing; name a topic with --topic")
+        raise Refused(f"group {name!r} has no committed offsets; specify a topic with --topic")
     missing = set(partitions) - {row.partition.partition for row in rows}
     if missing:
         raise Refused(
@@ -185,16 +185,16 @@ async def _offsets_at_time(
 ) -> dict[TopicPartition, int]:
     if timestamp_ms is None:
         return {}
-    answers = await admin.list_offsets(dict.fromkeys((row.partition for row in rows), timestamp_ms))
+    results = await admin.list_offsets(dict.fromkeys((row.partition for row in rows), timestamp_ms))
     return {
-        partition: answer.offset
-        for partition, answer in answers.items()
-        if isinstance(answer, OffsetAndTimestamp) and answer.offset >= 0
+        partition: result.offset
+        for partition, result in results.items()
+        if isinstance(result, OffsetAndTimestamp) and result.offset >= 0
     }
 
 
 def _print_changes(
-    changes: Sequence[Change], answers: Mapping[TopicPartition, KafkaError | None], *, as_json: bool
+    changes: Sequence[Change], results: Mapping[TopicPartition, KafkaError | None], *, as_json: bool
 ) -> None:
     if as_json:
         print_json(
@@ -204,7 +204,7 @@ def _print_changes(
                     "partition": row.partition.partition,
                     "committed_offset": row.committed,
                     "new_offset": offset,
-                    "error": None if (error := answers.get(row.partition)) is None else error.name,
+                    "error": None if (error := results.get(row.partition)) is None else error.name,
                 }
                 for row, offset, _ in changes
             ]
@@ -234,9 +234,9 @@ def _print_changes(
 def forget(
     name: str, topics: tuple[str, ...], partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str
 ) -> None:
-    """Delete offsets that a group has committed, all or those of some topics; it begins anew there.
+    """Delete a group's committed offsets, for all topics or the given ones.
 
-    Members may be in the group as long as none reads the topic.
+    The group may have members, as long as none subscribes to those topics.
     """
 
     async def work() -> int:
@@ -248,14 +248,14 @@ def forget(
                 if (not topics or one.topic in topics) and (not partitions or one.partition in partitions)
             ]
             if not chosen:
-                raise Refused(f"group {name!r} has committed nothing {'there' if committed else 'yet'}")
-            answers: Mapping[TopicPartition, KafkaError | None] = dict.fromkeys(chosen)
+                raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
+            results: Mapping[TopicPartition, KafkaError | None] = dict.fromkeys(chosen)
             if not dry_run:
-                answers = await admin.groups.delete_offsets(name, chosen)
-        told = {str(partition): error for partition, error in answers.items()}
-        code = report_changes(told, "would be forgotten" if dry_run else "forgotten", as_json=as_json)
+                results = await admin.groups.delete_offsets(name, chosen)
+        by_name = {str(partition): error for partition, error in results.items()}
+        code = report_changes(by_name, "would be forgotten" if dry_run else "forgotten", as_json=as_json)
         if dry_run:
-            say("nothing was changed; leave out --dry-run to do it")
+            say("nothing was changed; omit --dry-run to apply")
         return code
 
     run(work())

@@ -1,6 +1,4 @@
-"""`ottla groups`: which groups there are, who is in them, and how far behind they are. Their offsets are changed by
-`group_offsets`.
-"""
+"""`ottla groups`: list, describe and delete groups, and show members and lag. `group_offsets` changes offsets."""
 
 from __future__ import annotations
 
@@ -48,7 +46,7 @@ def _admin(bootstrap: str) -> Admin:
 
 @click.group()
 def groups() -> None:
-    """List and describe groups, show lag and members, set offsets back, delete."""
+    """List, describe and delete groups, show lag and members, and reset offsets."""
 
 
 groups.add_command(reset)
@@ -157,7 +155,7 @@ def _described_json(group: GroupDescription, rows: Sequence[PartitionLag]) -> di
 
 
 def _total_lag(rows: Sequence[PartitionLag]) -> int | None:
-    """Add up what is known. A group that has committed nothing has no lag, which is not a lag of 0."""
+    """Sum the known lags. Without committed offsets the lag is unknown, not 0."""
     known = [row.lag for row in rows if row.lag is not None]
     return sum(known) if known else None
 
@@ -210,16 +208,16 @@ def _print_described(group: GroupDescription, rows: Sequence[PartitionLag]) -> N
     )
 )
 @click.argument("name", metavar="GROUP")
-@click.option("--remove", "removed", multiple=True, metavar="MEMBER", help="Remove a member: group.instance.id, or id.")
+@click.option("--remove", "removed", multiple=True, metavar="MEMBER", help="Remove a member by instance or member id.")
 @click.option("--remove-all", is_flag=True, help="Remove all members.")
-@click.option("--reason", default="", metavar="TEXT", help="Why they are removed; the broker's log has it.")
+@click.option("--reason", default="", metavar="TEXT", help="Reason for the removal, for the broker's log.")
 @json_option
 @bootstrap_option
 def members(name: str, removed: tuple[str, ...], remove_all: bool, reason: str, as_json: bool, bootstrap: str) -> None:
-    """Show who is in a group, and what each member reads; or remove members, and show who is left.
+    """Show a group's members and their assignments, optionally after removing some.
 
-    What a removed member read goes to the others. A client that still runs joins anew: remove the members of those that
-    are gone, such as static ones whose session is long.
+    A removed member's partitions are reassigned. A running client rejoins, so use this for clients that have stopped,
+    such as static members with a long session timeout.
     """
 
     async def work() -> int:
@@ -243,12 +241,12 @@ def members(name: str, removed: tuple[str, ...], remove_all: bool, reason: str, 
 
 
 def _find_members(group: GroupDescription, names: Sequence[str]) -> list[MemberDescription]:
-    """Return the members with these static names or ids. Raises `Refused` for a name that nobody has."""
+    """Return the members with these instance ids or member ids. Raises `Refused` for an unknown one."""
     found = []
     for name in dict.fromkeys(names):
         member = next((one for one in group.members if name in (one.instance_id, one.member_id)), None)
         if member is None:
-            raise Refused(f"group {group.group_id!r} has no member {name!r}; `ottla groups members` shows who is in it")
+            raise Refused(f"group {group.group_id!r} has no member {name!r}; see `ottla groups members`")
         found.append(member)
     return found
 
@@ -292,7 +290,7 @@ def _partitions_json(partitions: Sequence[TopicPartition] | None) -> list[dict[s
 async def _get(admin: Admin, name: str) -> GroupDescription:
     found = (await admin.groups.describe([name]))[name]
     if isinstance(found, GroupIdNotFound):
-        raise Refused(f"group {name!r} does not exist; `ottla groups list` shows what does")
+        raise Refused(f"group {name!r} does not exist; see `ottla groups list`")
     if isinstance(found, KafkaError):
         raise found
     return found
@@ -306,7 +304,7 @@ async def _get(admin: Admin, name: str) -> GroupDescription:
 @json_option
 @bootstrap_option
 def delete(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Delete groups that nobody is in, with their offsets."""
+    """Delete empty groups and their offsets."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:

@@ -1,7 +1,6 @@
-"""`ottla ping`: connects to each bootstrap address, says what answers there and how fast.
+"""`ottla ping`: connect to each bootstrap address and measure the round-trip time.
 
-Clients connect twice: to the address that they are given, then to those that the brokers advertise. Whether the second
-step would work from here is tried too, since it is what fails behind containers and forwarded ports.
+The advertised addresses are tested too, because those are what usually fails behind containers and forwarded ports.
 """
 
 from __future__ import annotations
@@ -46,9 +45,9 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, 
 @json_option
 @bootstrap_option
 def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> None:
-    """Measure the round trip to each bootstrap address and show what it speaks.
+    """Measure the round-trip time to each bootstrap address and show its API versions.
 
-    Exits 1 when only some of the addresses answer, or a broker advertises one that cannot be reached from here.
+    Exits 1 if only some addresses respond, or if an advertised address is unreachable from here.
     """
     timeout_ms = int(timeout_seconds * 1000)
     settings = replace(cluster_settings().connection, connect_timeout_ms=timeout_ms, request_timeout_ms=timeout_ms)
@@ -60,7 +59,7 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
             try:
                 row, advertised = await _ping(host, port, settings, count)
             except ConnectionLost as error:
-                say_error(f"no answer from {error.address}: {error.reason}")
+                say_error(f"no response from {error.address}: {error.reason}")
                 code = FAILED
             else:
                 rows.append(row)
@@ -69,7 +68,7 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
                 unreachable = await _find_unreachable(advertised, settings)
                 for address, reason in unreachable.items():
                     say_error(
-                        f"a broker there advertises {address}, which cannot be reached from here ({reason}): "
+                        f"a broker advertises {address}, which cannot be reached from here ({reason}): "
                         "clients will fail; see advertised.listeners"
                     )
                     code = FAILED
@@ -83,7 +82,7 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
 async def _find_unreachable(
     advertised: Sequence[MetadataResponseBroker], settings: ConnectionSettings
 ) -> dict[str, str]:
-    """Try the addresses that are advertised; return those that fail with the reason."""
+    """Connect to each advertised address and return the failures with their reasons."""
     failures: dict[str, str] = {}
     for broker in advertised:
         try:
@@ -96,10 +95,7 @@ async def _find_unreachable(
 async def _ping(
     host: str, port: int, settings: ConnectionSettings, count: int
 ) -> tuple[dict[str, object], Sequence[MetadataResponseBroker]]:
-    """Time the connection with its version handshake, then the smallest request that every broker serves.
-
-    Returns what is told of it, and the brokers that are advertised.
-    """
+    """Time the connection setup and `count` empty Metadata requests. Return the results and the advertised brokers."""
     started = time.perf_counter()
     connection = await open_connection(host, port, settings)
     connected_ms = (time.perf_counter() - started) * 1000
@@ -136,11 +132,11 @@ def _print(row: dict[str, object]) -> None:
     assert isinstance(brokers, int)
     assert isinstance(times, dict)
     assert isinstance(versions, dict)
-    spoken = ", ".join(
+    supported = ", ".join(
         f"{name} {versions[name][0]}-{versions[name][1]}" for name in ("Produce", "Fetch") if name in versions
     )
     print_line(
-        f"{row['address']} answers: cluster {row['cluster_id']}, {count_text(brokers, 'broker')}, "
+        f"{row['address']} responds: cluster {row['cluster_id']}, {count_text(brokers, 'broker')}, "
         f"connected in {row['connect_ms']} ms, round trip {times['median']} ms "
-        f"(min {times['min']}, max {times['max']}); {spoken} and {len(versions)} APIs in all"
+        f"(min {times['min']}, max {times['max']}); {supported} and {len(versions)} APIs in all"
     )

@@ -1,7 +1,4 @@
-"""`ottla storage`: look after a log directory that no broker uses: what is in it, whether it is whole, make it so.
-
-With `ottla dump-log`, the only commands that read files.
-"""
+"""`ottla storage`: inspect, verify and repair a log directory offline."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ _IN_USE_HINT = "stop the broker first"
 
 @click.group()
 def storage() -> None:
-    """Look at, check and repair a log directory."""
+    """Inspect, verify and repair a log directory."""
 
 
 directory_argument = click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
@@ -37,7 +34,7 @@ directory_argument = click.argument("directory", type=click.Path(exists=True, fi
 @directory_argument
 @json_option
 def info(directory: Path, as_json: bool) -> None:
-    """Say whose directory it is, and what its partitions hold."""
+    """Show the directory's cluster id, node id and partitions."""
     _partitions(directory)
     found = describe_directory(LocalFileSystem(), str(directory))
     if as_json:
@@ -45,7 +42,7 @@ def info(directory: Path, as_json: bool) -> None:
         return
     for name, value in found.items():
         if name != "partitions":
-            print_line(f"{name}: {_in_words(value)}")
+            print_line(f"{name}: {_display(value)}")
     partitions: list[Row] = found["partitions"]
     print_table(
         ["partition", "topic id", "segments", "bytes", "from", "recovery point"],
@@ -67,9 +64,9 @@ def info(directory: Path, as_json: bool) -> None:
 @directory_argument
 @json_option
 def verify(directory: Path, as_json: bool) -> None:
-    """Read everything and list what is not as it should be. Changes nothing; ends with 1 when there is something."""
+    """Read every partition and list the problems found. Modifies nothing; exits 1 if there are any."""
     paths = _partitions(directory)
-    with _unused(directory):
+    with _locked(directory):
         findings = [finding for path in paths for finding in verify_partition(LocalFileSystem(), path)]
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
@@ -78,24 +75,24 @@ def verify(directory: Path, as_json: bool) -> None:
 
 @storage.command(epilog=examples("ottla storage repair backup --dry-run", "ottla storage repair backup --json"))
 @directory_argument
-@click.option("--dry-run", is_flag=True, help="Only say what would be done.")
+@click.option("--dry-run", is_flag=True, help="Show the repairs without applying them.")
 @click.option(
     "--cut-metadata",
     is_flag=True,
-    help="Cut the metadata log, too: topics and settings behind its damage are forgotten.",
+    help="Also truncate the metadata log. Topics and settings recorded after the corruption are lost.",
 )
 @json_option
 def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) -> None:
-    """Make damaged partitions whole: indexes and the like anew, logs cut off at their first damaged batch.
+    """Repair corrupt partitions: rebuild indexes and other derived files, and truncate logs at the first bad batch.
 
-    What would be cut off is said by --dry-run. Whole partitions are not touched. Ends with 1 where the metadata log was
-    left as it is, since all topics are known by it alone.
+    --dry-run shows what would be truncated. Intact partitions are not modified. The metadata log is the only record of
+    the topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
     """
     filesystem = LocalFileSystem()
     findings: list[Finding] = []
     paths = _partitions(directory)
     left: list[str] = []
-    with _unused(directory):
+    with _locked(directory):
         for path in paths:
             found = list(verify_partition(filesystem, path))
             is_metadata = os.path.basename(path).startswith(f"{METADATA_TOPIC}-")
@@ -109,33 +106,33 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     if not as_json:
         lost = sum(finding.loses_bytes for finding in findings)
         done = "would be" if dry_run else "were"
-        print_line(f"{count_text(len(findings), 'finding')}; {lost} bytes {done} cut off")
+        print_line(f"{count_text(len(findings), 'finding')}; {lost} bytes {done} truncated")
     for path in left:
         say_error(
-            f"{path} is damaged and left alone: without its end, topics and settings are forgotten; "
+            f"{path} is corrupt and was not repaired: truncating it would lose topics and settings; "
             "restore it from a backup, or see --cut-metadata"
         )
     sys.exit(1 if left else 0)
 
 
-def _in_words(value: object) -> object:
+def _display(value: object) -> object:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return UNKNOWN if value is None else value
 
 
 def _partitions(directory: Path) -> list[str]:
-    """Return the paths of its partitions. Raises `click.ClickException` for what is no log directory."""
+    """Return the partition paths. Raises `click.ClickException` if this is not a log directory."""
     filesystem = LocalFileSystem()
     if not directory.is_dir():
-        raise click.ClickException(f"{directory} is no directory")
+        raise click.ClickException(f"{directory} is not a directory")
     try:
         found = partition_directories(filesystem, str(directory))
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None
     if not found and not filesystem.exists(str(directory / META_PROPERTIES)):
         raise click.ClickException(
-            f"{directory} has neither {META_PROPERTIES} nor partitions; name a directory of log.dirs"
+            f"{directory} has neither {META_PROPERTIES} nor partitions; specify a directory from log.dirs"
         )
     return found
 
@@ -150,8 +147,8 @@ def _print_findings(findings: list[Finding], as_json: bool) -> None:
 
 
 @contextmanager
-def _unused(directory: Path) -> Iterator[None]:
-    """Hold the directory's lock, so that no broker works in it meanwhile."""
+def _locked(directory: Path) -> Iterator[None]:
+    """Hold the directory's lock to keep brokers out."""
     lock = LocalFileSystem().lock(str(directory / ".lock"))
     if lock is None:
         say_error(f"{directory} is in use; {_IN_USE_HINT}")

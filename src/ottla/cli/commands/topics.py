@@ -1,4 +1,4 @@
-"""`ottla topics`: create, list, describe, alter, grow, delete, offsets."""
+"""`ottla topics`: create, list, describe, alter, grow, trim, delete, offsets."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicPa
 
 @click.group()
 def topics() -> None:
-    """Create, list, describe, alter, grow and delete topics."""
+    """Create, list, describe, alter, grow, trim and delete topics."""
 
 
 def _admin(bootstrap: str) -> Admin:
@@ -63,17 +63,17 @@ def _admin(bootstrap: str) -> Admin:
     "--partitions",
     type=click.IntRange(1, MAX_PARTITIONS),
     metavar="N",
-    help="Partitions; else the cluster's default.",
+    help="Number of partitions (default: the cluster's).",
 )
 @click.option(
     "-r",
     "--replication-factor",
     type=click.IntRange(1, MAX_REPLICAS),
     metavar="N",
-    help="Copies; else the cluster's default.",
+    help="Replicas per partition (default: the cluster's).",
 )
-@click.option("--if-not-exists", is_flag=True, help="A topic that is there already is fine.")
-@click.option("--validate-only", is_flag=True, help="Only say whether it would work.")
+@click.option("--if-not-exists", is_flag=True, help="Succeed if the topic already exists.")
+@click.option("--validate-only", is_flag=True, help="Validate the request without creating anything.")
 @json_option
 @topic_config_options
 def create(
@@ -97,7 +97,7 @@ def create(
             results = await admin.create_topics(wanted, validate_only=validate_only)
         if if_not_exists:
             for name in [name for name, row in results.items() if isinstance(row, TopicAlreadyExists)]:
-                say(f"{name} exists already")
+                say(f"{name} already exists")
                 del results[name]
         if as_json:
             print_json([_created_json(name, row) for name, row in results.items()])
@@ -125,8 +125,8 @@ def _created_json(name: str, topic: CreatedTopic | KafkaError) -> dict[str, obje
 def _created_line(topic: CreatedTopic, *, validate_only: bool) -> str:
     counts = ""
     if topic.partitions >= 0:
-        copies = count_text(topic.replication_factor, "copy", "copies")
-        counts = f" ({count_text(topic.partitions, 'partition')}, {copies})"
+        replicas = count_text(topic.replication_factor, "replica")
+        counts = f" ({count_text(topic.partitions, 'partition')}, {replicas})"
     return f"{topic.name}{counts} {'can be created' if validate_only else 'created'}"
 
 
@@ -134,7 +134,7 @@ def _created_line(topic: CreatedTopic, *, validate_only: bool) -> str:
 
 
 @topics.command("list", epilog=examples("ottla topics list", "ottla topics list --internal --json"))
-@click.option("--internal", is_flag=True, help="Also the cluster's own topics.")
+@click.option("--internal", is_flag=True, help="Include internal topics.")
 @json_option
 @bootstrap_option
 def list_topics(internal: bool, as_json: bool, bootstrap: str) -> None:
@@ -166,7 +166,7 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
         async with _admin(bootstrap) as admin:
             found = await admin.describe_topics(names)
             known = [topic for topic in found.values() if isinstance(topic, TopicInfo)]
-            settings = await _own_settings(admin, known)
+            settings = await _overrides(admin, known)
             offsets = await _offsets(admin, known, (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP))
         if as_json:
             print_json([_described_json(topic, settings.get(topic.name, {}), offsets) for topic in known])
@@ -178,30 +178,30 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
     run(work())
 
 
-async def _own_settings(admin: Admin, known: Sequence[TopicInfo]) -> dict[str, dict[str, ConfigEntry]]:
-    """Return the settings that were made on the topics themselves."""
+async def _overrides(admin: Admin, known: Sequence[TopicInfo]) -> dict[str, dict[str, ConfigEntry]]:
+    """Return each topic's configuration overrides."""
     try:
-        answers = await admin.describe_configs([ConfigResource.topic(topic.name) for topic in known]) if known else {}
+        results = await admin.describe_configs([ConfigResource.topic(topic.name) for topic in known]) if known else {}
     except UnsupportedVersion:
-        return {}  # a cluster that does not tell; the rest of the answer stands
+        return {}  # DescribeConfigs is unsupported; the rest of the description is still valid
     return {
-        resource.name: {name: entry for name, entry in answer.items() if entry.source is ConfigSource.TOPIC}
-        for resource, answer in answers.items()
-        if not isinstance(answer, KafkaError)
+        resource.name: {name: entry for name, entry in result.items() if entry.source is ConfigSource.TOPIC}
+        for resource, result in results.items()
+        if not isinstance(result, KafkaError)
     }
 
 
 Offsets = dict[tuple[TopicPartition, int], "int | None"]
-"""By partition and asked timestamp; None where the cluster gave none."""
+"""Offsets by partition and requested timestamp; None if the cluster returned none."""
 
 
 async def _offsets(admin: Admin, known: Sequence[TopicInfo], timestamps_ms: Sequence[int]) -> Offsets:
     found: Offsets = {}
     partitions = [TopicPartition(topic.name, row.partition) for topic in known for row in topic.partitions]
     for timestamp_ms in timestamps_ms:
-        answers = await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms))
-        for partition, answer in answers.items():
-            offset = answer.offset if isinstance(answer, OffsetAndTimestamp) else NO_OFFSET
+        results = await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms))
+        for partition, result in results.items():
+            offset = result.offset if isinstance(result, OffsetAndTimestamp) else NO_OFFSET
             found[partition, timestamp_ms] = offset if offset >= 0 else None
     return found
 
@@ -270,7 +270,7 @@ def _replication(topic: TopicInfo) -> int:
     )
 )
 @click.argument("name")
-@click.option("-u", "--unset", multiple=True, metavar="KEY", help="Go back to the default.")
+@click.option("-u", "--unset", multiple=True, metavar="KEY", help="Reset a setting to its default.")
 @json_option
 @topic_config_options
 def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
@@ -295,7 +295,7 @@ def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: 
 @json_option
 @bootstrap_option
 def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:
-    """Raise the number of partitions of NAME to PARTITIONS."""
+    """Increase the partition count of NAME to PARTITIONS."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -325,21 +325,21 @@ def delete(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
 
 @topics.command(epilog=examples("ottla topics offsets orders", "ottla topics offsets orders --at -1h --json"))
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@click.option("--at", "at", metavar="TIME", help="Also the first offset at or after a time.")
+@click.option("--at", "at", metavar="TIME", help="Also show the first offset at or after a time.")
 @json_option
 @bootstrap_option
 def offsets(names: tuple[str, ...], at: str | None, as_json: bool, bootstrap: str) -> None:
-    """Show the first and the next offset of every partition."""
+    """Show the beginning and end offset of every partition."""
     at_ms = None if at is None else parse_time(at, SystemClock().wall_ms())
-    asked = (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP) if at_ms is None else (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, at_ms)
+    times = (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP) if at_ms is None else (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, at_ms)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             found = await admin.describe_topics(names)
             known = [topic for topic in found.values() if isinstance(topic, TopicInfo)]
-            told = await _offsets(admin, known, asked)
+            listed = await _offsets(admin, known, times)
         rows = [
-            (partition.topic, partition.partition, *(told.get((partition, timestamp)) for timestamp in asked))
+            (partition.topic, partition.partition, *(listed.get((partition, timestamp)) for timestamp in times))
             for topic in known
             for partition in (TopicPartition(topic.name, row.partition) for row in topic.partitions)
         ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import sys
@@ -23,6 +24,16 @@ def open_missing_streams() -> None:
 def drop_output(stream: TextIO) -> None:
     """Discard a stream's remaining output, so that the flush at interpreter exit cannot fail."""
     _redirect_to_null(stream.fileno())
+
+
+def flush_streams() -> None:
+    """Flush stdout and stderr, so that a broken pipe at interpreter exit cannot replace the exit code with 120."""
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except OSError as error:
+            if stream is sys.stderr or error.errno in (errno.EPIPE, errno.EIO):
+                drop_output(stream)
 
 
 def _redirect_to_null(descriptor: int) -> None:

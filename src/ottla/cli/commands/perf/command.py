@@ -1,4 +1,4 @@
-"""`ottla perf`: its command line. The loads themselves are in `measuring`, imported when they are needed."""
+"""The options and reports of `ottla perf`. `workloads` is imported lazily to keep `--help` fast."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ottla.cli.common.output import DONE, Refused, count_text, print_json, print
 def perf() -> None:
     """Measure throughput and latency with a bounded load.
 
-    Records go to and come from a topic that you name and have made; use one that nobody needs.
+    The topic must exist. Use a dedicated one, because test records are written to it.
     """
 
 
@@ -34,7 +34,7 @@ def perf() -> None:
     metavar="N",
     default=1_000_000,
     show_default=True,
-    help="How many.",
+    help="Number of records.",
 )
 @click.option(
     "-s",
@@ -44,14 +44,14 @@ def perf() -> None:
     metavar="BYTES",
     default=100,
     show_default=True,
-    help="Bytes each.",
+    help="Size of each value.",
 )
 @click.option(
     "-r",
     "--rate",
     type=Amount(MAX_PER_SECOND, above_zero=True),
     metavar="N",
-    help="Records per second; else all it takes.",
+    help="Records per second (default: unlimited).",
 )
 @producer_options
 @json_option
@@ -68,10 +68,10 @@ def perf_produce(
     as_json: bool,
     bootstrap: str,
 ) -> None:
-    """Send records of random capital letters, as fast as they go or at a rate.
+    """Send records of random capital letters, at full speed or at a fixed rate.
 
-    Latencies are those from send to acknowledgement, in ms, of all records or, from 2,000 on, of every second to
-    sixteenth. Every 5 seconds a line on standard error says how far it is.
+    Latency is measured from send to acknowledgement, in ms. Runs of 2,000 records or more are sampled. Progress is
+    printed on standard error every 5 seconds.
     """
     from ottla.cli.commands.perf.latencies import figures_line
     from ottla.cli.commands.perf.workloads import produce_load
@@ -87,7 +87,7 @@ def perf_produce(
 
     async def work() -> int:
         seconds, latencies = await produce_load(
-            bootstrap, topic, records, size_bytes, rate, settings, _interval_teller(as_json=as_json)
+            bootstrap, topic, records, size_bytes, rate, settings, _progress_reporter(as_json=as_json)
         )
         figures = latencies.figures()
         if as_json:
@@ -116,20 +116,20 @@ def perf_produce(
     "--records",
     type=click.IntRange(1, 1_000_000_000),
     metavar="N",
-    help="Stop after exactly so many, or at the end.",
+    help="Stop after N records (default: at the end).",
 )
 @json_option
 @bootstrap_option
 def perf_consume(topic: str, records: int | None, as_json: bool, bootstrap: str) -> None:
-    """Read a topic from its start to what is its end now, and count keys and values.
+    """Read a topic from its beginning to its current end, counting the bytes of keys and values.
 
-    kafka-consumer-perf-test stops after the poll that brings the last one of --num-records, and so counts up to 499
-    more; this counts as many as it is told. Every 5 seconds a line on standard error says how far it is.
+    --records is exact, whereas kafka-consumer-perf-test finishes its last poll and may count up to 499 more. Progress
+    is printed on standard error every 5 seconds.
     """
     from ottla.cli.commands.perf.workloads import consume_load
 
     async def work() -> int:
-        count, size_bytes, seconds = await consume_load(bootstrap, topic, records, _interval_teller(as_json=as_json))
+        count, size_bytes, seconds = await consume_load(bootstrap, topic, records, _progress_reporter(as_json=as_json))
         if not count:
             raise Refused(f"topic {topic!r} has no records")
         if records is not None and count < records:
@@ -143,8 +143,8 @@ def perf_consume(topic: str, records: int | None, as_json: bool, bootstrap: str)
     run(work())
 
 
-def _interval_teller(*, as_json: bool) -> Callable[[str], None]:
-    """Return what is done with lines for the person who waits; a program hears of trouble only."""
+def _progress_reporter(*, as_json: bool) -> Callable[[str], None]:
+    """Return the receiver of progress lines, which --json suppresses."""
     return (lambda line: None) if as_json else say
 
 
@@ -176,7 +176,7 @@ def _rates_line(count: int, size_bytes: int, seconds: float) -> str:
     metavar="N",
     default=1000,
     show_default=True,
-    help="How many.",
+    help="Number of records.",
 )
 @click.option(
     "-s",
@@ -186,7 +186,7 @@ def _rates_line(count: int, size_bytes: int, seconds: float) -> str:
     metavar="BYTES",
     default=100,
     show_default=True,
-    help="Bytes each.",
+    help="Size of each value.",
 )
 @click.option(
     "-r",
@@ -195,18 +195,18 @@ def _rates_line(count: int, size_bytes: int, seconds: float) -> str:
     metavar="N",
     default=400.0,
     show_default=True,
-    help="Records a second.",
+    help="Records per second.",
 )
 @click.option(
-    "--acks", type=click.Choice(["1", "all"]), default="all", show_default=True, help="What an acknowledgement means."
+    "--acks", type=click.Choice(["1", "all"]), default="all", show_default=True, help="Acknowledgements to wait for."
 )
 @json_option
 @bootstrap_option
 def latency(topic: str, records: int, size_bytes: int, rate: float, acks: str, as_json: bool, bootstrap: str) -> None:
-    """Time records from send to acknowledgement and from send to being read.
+    """Measure the latency from send to acknowledgement and from send to consumption.
 
-    kafka-e2e-latency sends each record when the one before it was read; here they are sent at a rate, whether those
-    before were read or not, so that a broker that stands still is seen in the times of all that wait for it.
+    Unlike kafka-e2e-latency, this sends at a fixed rate without waiting for the previous record, so a broker stall
+    shows in the latency of every record that it delays.
     """
     from ottla.cli.commands.perf.latencies import figures_line
     from ottla.cli.commands.perf.workloads import measure_latency

@@ -1,7 +1,4 @@
-"""Bounded loads on a topic, for `ottla perf`: how long they take, and what each record took.
-
-What is said of it is decided by `perf`, what figures come of single times by `latencies`.
-"""
+"""The bounded workloads of `ottla perf`."""
 
 from __future__ import annotations
 
@@ -24,22 +21,22 @@ from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
-LOOK_AGAIN_MS: Final = 100
-"""A consumer looks so often whether what is left before the end are no records but markers, or were compacted away."""
+POLL_MS: Final = 100
+"""Poll timeout. The last offsets may be transaction markers or compacted, in which case no record arrives."""
 
 LATE_SECONDS: Final = 10.0
-"""Records that have not come back so long after the last one was sent are lost."""
+"""Records not received this long after the last send count as lost."""
 
 INTERVAL_SECONDS: Final = 5.0
-"""Kafka's tools tell so often how far they are, too."""
+"""The progress interval, the same as in Kafka's tools."""
 
 TEXT_BYTES: Final = 1_048_576
-"""So much text is made for values: more than a batch holds by default, so that none has the same piece twice."""
+"""Size of the value pool. It exceeds the default batch size, so no batch repeats a value."""
 
 _TO_LETTERS: Final = bytes(ord(ascii_uppercase[byte % len(ascii_uppercase)]) for byte in range(256))
 
-Tell = Callable[[str], None]
-"""Takes a line for the person who waits."""
+Reporter = Callable[[str], None]
+"""Receives a progress line."""
 
 
 async def produce_load(
@@ -49,12 +46,11 @@ async def produce_load(
     size_bytes: int,
     rate: float | None,
     settings: ProducerSettings,
-    tell: Tell,
+    report: Reporter,
 ) -> tuple[float, Latencies]:
-    """Send so many records, as fast as they go or so many a second.
+    """Send `records` records, at `rate` per second if given.
 
-    Returns the seconds until all were acknowledged, and what those that were timed took from `send` to that. Raises
-    what kept a record from being written.
+    Returns the seconds until the last acknowledgement and the sampled latencies. Raises the first delivery error.
     """
     latencies = Latencies()
     timed = timed_each(records)
@@ -66,7 +62,7 @@ async def produce_load(
             latencies.note(time.perf_counter() - sent)
 
         started = time.perf_counter()
-        async with _interval_lines(lambda: producer.delivered_count, tell):
+        async with _interval_lines(lambda: producer.delivered_count, report):
             for number, value in zip(range(records), values, strict=False):
                 if rate is not None:
                     await _keep_pace(started, number, rate)
@@ -77,40 +73,37 @@ async def produce_load(
                     delivery = await producer.send(topic, value)
                     delivery.add_done_callback(partial(acknowledged, sent))
                 if producer.failed_count:
-                    break  # flush says why
+                    break  # flush raises the error
             await producer.flush()
         return time.perf_counter() - started, latencies
 
 
 async def _check_topic(client: Producer | Consumer, topic: str) -> None:
-    """Raises `Refused` where it is not there: nothing is measured with a topic that was not made for that."""
+    """Raise `Refused` if the topic does not exist; a benchmark never creates one."""
     try:
         await (client.partitions_of(topic, 0) if isinstance(client, Producer) else client.partitions_of(topic))
     except UnknownTopicOrPartition:
-        raise Refused(f"topic {topic!r} does not exist; `ottla topics create {topic}` makes it") from None
+        raise Refused(f"topic {topic!r} does not exist; try: ottla topics create {topic}") from None
 
 
 def _values(size_bytes: int) -> Iterator[bytes]:
-    """Yield values for ever: capital letters by chance, as kafka-producer-perf-test sends, so that compression works.
-
-    They are the same in every run, pieces of a text of which each comes round when all have been sent.
-    """
+    """Cycle through seeded random values. Capital letters, as in kafka-producer-perf-test, keep them compressible."""
     pieces = max(1, TEXT_BYTES // max(1, size_bytes))
     text = Random(0).randbytes(pieces * size_bytes).translate(_TO_LETTERS)
     return cycle([text[at * size_bytes : (at + 1) * size_bytes] for at in range(pieces)])
 
 
 async def _keep_pace(started: float, number: int, rate: float) -> None:
-    """Wait until record `number` is due; a little early is on time, since timers cost more than records."""
+    """Wait until record `number` is due. Very short waits are skipped because a timer costs more than a record."""
     early = started + number / rate - time.perf_counter()
     if early > 0.002:
         await asyncio.sleep(early)
 
 
-async def consume_load(bootstrap: str, topic: str, records: int | None, tell: Tell) -> tuple[int, int, float]:
-    """Read a topic from its start to its present end, or exactly so many records.
+async def consume_load(bootstrap: str, topic: str, records: int | None, report: Reporter) -> tuple[int, int, float]:
+    """Read a topic from its beginning to its current end, or at most `records` records.
 
-    Returns records, bytes of their keys and values, and seconds; fewer records when the end comes first.
+    Returns the record count, the bytes of keys and values, and the elapsed seconds.
     """
     count = size_bytes = 0
     async with Consumer(bootstrap, auto_offset_reset="earliest", cluster=cluster_settings()) as consumer:
@@ -118,9 +111,9 @@ async def consume_load(bootstrap: str, topic: str, records: int | None, tell: Te
         await consumer.assign_topics(topic)
         ends = await consumer.end_offsets(consumer.assignment)
         started = finished = time.perf_counter()
-        async with _interval_lines(lambda: count, tell):
+        async with _interval_lines(lambda: count, report):
             while (records is None or count < records) and not _has_read_to(consumer, ends):
-                batch = await consumer.next_batch(LOOK_AGAIN_MS)
+                batch = await consumer.next_batch(POLL_MS)
                 if batch is None:
                     continue
                 counted = batch.records if records is None else batch.records[: records - count]
@@ -135,32 +128,32 @@ def _has_read_to(consumer: Consumer, ends: Mapping[TopicPartition, int]) -> bool
 
 
 @asynccontextmanager
-async def _interval_lines(count: Callable[[], int], tell: Tell) -> AsyncIterator[None]:
-    """Tell every few seconds how far a load is and how fast it was since, and when it is stopped, after how many."""
-    telling = asyncio.create_task(_tell_intervals(count, tell))
+async def _interval_lines(count: Callable[[], int], report: Reporter) -> AsyncIterator[None]:
+    """Report the count and rate periodically, and the final count on cancellation."""
+    reporting = asyncio.create_task(_report_intervals(count, report))
     try:
         yield
     except asyncio.CancelledError:
         say_stopped(count())
         raise
     finally:
-        telling.cancel()
+        reporting.cancel()
 
 
-async def _tell_intervals(count: Callable[[], int], tell: Tell) -> None:
+async def _report_intervals(count: Callable[[], int], report: Reporter) -> None:
     then, count_then = time.perf_counter(), 0
     while True:
         await asyncio.sleep(INTERVAL_SECONDS)
         now, count_now = time.perf_counter(), count()
         rate = (count_now - count_then) / (now - then)
-        tell(f"{count_text(count_now, 'record')} so far, {rate:,.0f} records/s")
+        report(f"{count_text(count_now, 'record')} so far, {rate:,.0f} records/s")
         then, count_then = now, count_now
 
 
 async def measure_latency(
     bootstrap: str, topic: str, records: int, size_bytes: int, rate: float, acks: str
 ) -> tuple[Latencies, Latencies]:
-    """Return the times to the acknowledgement and to the consumer, of each record on partition 0."""
+    """Return the acknowledgement and end-to-end latencies of records sent to partition 0."""
     partition = TopicPartition(topic, 0)
     acknowledged, received = Latencies(), Latencies()
     values = _values(size_bytes)
@@ -202,7 +195,7 @@ async def measure_latency(
             say_stopped(len(received))
             raise
         except TimeoutError:
-            raise Refused(f"only {len(received):,} of {count_text(records, 'record')} came back") from None
+            raise Refused(f"only {len(received):,} of {count_text(records, 'record')} were received") from None
         finally:
             for task in (reader, *sending):
                 task.cancel()
