@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.refusal import MetadataRefused
+from ottla.broker.readiness import readiness_problems
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
@@ -29,6 +31,8 @@ from ottla.storage.fs.files import FileSystem
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
 DRAIN_SECONDS: Final = 2.0
+
+_log = logging.getLogger("ottla")
 
 
 class Server:
@@ -71,6 +75,10 @@ class Server:
         listener = self.listeners[0]
         return f"[{listener.host}]:{listener.port}" if ":" in listener.host else f"{listener.host}:{listener.port}"
 
+    def readiness_problems(self) -> list[str]:
+        """Return why the started broker cannot serve its clients; an empty list if it can."""
+        return readiness_problems(self.broker)
+
     # -- start ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
@@ -89,6 +97,8 @@ class Server:
         except BaseException:
             await self.stop(0)
             raise
+        for problem in self.readiness_problems():
+            _log.error("not ready: %s", problem)
 
     @staticmethod
     async def _listen(listener: Listener) -> None:

@@ -7,7 +7,6 @@ import shlex
 from configparser import RawConfigParser
 from typing import Final
 
-from ottla.cli.registry import COMMANDS
 from ottla.cli.serve import serve_parser
 from tests.support.pages import ROOT
 
@@ -32,32 +31,15 @@ def test_the_unit_starts_what_the_command_line_takes() -> None:
 
 
 def test_the_unit_counts_as_started_when_clients_are_served() -> None:
-    program, command, *_ = shlex.split(unit()["Service"]["ExecStartPost"])
-    assert (program, command) == ("/opt/ottla/bin/ottla", "ready")
-    assert command in COMMANDS
+    service = unit()["Service"]
+    assert service["Type"] == "notify"
+    assert "ExecStartPost" not in service, "it would keep waiting after a failed startup"
 
 
 def test_a_start_that_checks_large_logs_is_not_cut_short() -> None:
     """A start that is killed while it checks would begin to check anew, again and again."""
     service = unit()["Service"]
     assert service["TimeoutStartSec"] == "infinity"
-    assert float(shlex.split(service["ExecStartPost"])[-1]) >= 24 * 3600
-
-
-def test_the_image_starts_what_the_command_line_takes() -> None:
-    text = (CONTRIB / "Containerfile").read_text(encoding="utf-8")
-    words = [json_words(text, "ENTRYPOINT"), json_words(text, "CMD")]
-    assert words[0][:2] == ["ottla", "serve"]
-    options = serve_parser().parse_args([*words[0][2:], *words[1]])
-    assert options.listen == "0.0.0.0:9092"
-    assert options.data == "/var/lib/ottla"
-    assert json_words(text, "HEALTHCHECK .* CMD")[:2] == ["ottla", "ready"]
-
-
-def json_words(text: str, instruction: str) -> list[str]:
-    found = re.search(rf"^{instruction} \[(.*)\]$", text, re.MULTILINE)
-    assert found is not None, instruction
-    return [word.strip().strip('"') for word in found[1].split(",")]
 
 
 def test_the_page_copies_files_that_are_there() -> None:

@@ -26,14 +26,14 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from ottla.cli.log_format import LogLines
-from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties, parse_overrides
-from ottla.config.properties import decode_properties
+from ottla.cli.serve_config import read_config
+from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
+from ottla.config.broker_config import BrokerConfig, ConfigError
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1
 EXIT_SECOND_SIGNAL: Final = 130
 
-NEW_NODE: Final = "1"
 FEW_DESCRIPTORS: Final = 4096
 """Below it a start says so: each connection takes one, and each busy partition one or two."""
 
@@ -71,37 +71,7 @@ def main(arguments: Sequence[str]) -> int:
         return _complain(str(error), EXIT_USAGE)
     for warning in config.warnings:
         _log.warning(warning)
-    return _run_loop(lambda: _serve(config, is_read_only=options.read_only is not None))
-
-
-def read_config(options: argparse.Namespace) -> BrokerConfig:
-    """Return the configuration that command line, file and environment give. Raises `ConfigError`, `OSError`."""
-    properties = environment_properties(os.environ)
-    if options.properties is not None:
-        with open(options.properties, "rb") as file:
-            properties.update(decode_properties(file.read()))
-    if options.data is not None:
-        properties["log.dirs"] = options.data
-    if options.read_only is not None:
-        properties["log.dirs"] = options.read_only
-        if not {"node.id", "broker.id"} & properties.keys():
-            properties["node.id"] = _node_that_left(options.read_only)
-    if options.listen is not None:
-        properties["listeners"] = f"PLAINTEXT://{options.listen}"
-    properties.update(parse_overrides(options.override))
-    return BrokerConfig.from_properties(properties)
-
-
-def _node_that_left(directories: str) -> str:
-    """The node id that the first of these directories belongs to; that of a new broker where it says none."""
-    from ottla.storage.logdir.directory import META_PROPERTIES
-
-    path = os.path.join(directories.split(",", maxsplit=1)[0].strip(), META_PROPERTIES)
-    try:
-        with open(path, "rb") as file:
-            return decode_properties(file.read()).get("node.id", NEW_NODE)
-    except OSError:  # the start says what is wrong with it
-        return NEW_NODE
+    return _run_loop(lambda: _serve(config, options))
 
 
 class _Parser(argparse.ArgumentParser):
@@ -129,6 +99,10 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "-o", dest="override", action="append", default=[], metavar="KEY=VALUE", help="one setting, as in the file"
     )
+    parser.add_argument(
+        "--container", metavar="DIR", help="follow the conventions of the apache/kafka image; data is in DIR by default"
+    )
+    parser.add_argument("--health-socket", metavar="PATH", help="report readiness here, for `ottla ready --socket`")
     return parser
 
 
@@ -140,7 +114,7 @@ def _run_loop(serve: Callable[[], Coroutine[Any, Any, int]]) -> int:
     return uvloop.run(serve())
 
 
-async def _serve(config: BrokerConfig, *, is_read_only: bool) -> int:
+async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:
     from ottla.server import Server, StartError
     from ottla.storage.fs.files import raise_descriptor_limit
 
@@ -148,6 +122,7 @@ async def _serve(config: BrokerConfig, *, is_read_only: bool) -> int:
     if limit < FEW_DESCRIPTORS:
         _log.warning("few files may be open at once; raise the limit (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
     stopped = _stop_on_signals()
+    is_read_only = options.read_only is not None
     server = Server(config, is_read_only=is_read_only)
     try:
         await server.start()
@@ -159,9 +134,17 @@ async def _serve(config: BrokerConfig, *, is_read_only: bool) -> int:
         _log.info(
             "serving read-only; what had to be repaired was, in memory", extra={"log.dirs": ",".join(config.log_dirs)}
         )
+    health = (
+        await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
+    )
+    # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
+    notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
     print(f"ottla ready on {server.address}", flush=True)
     await stopped.wait()
     _log.info("stopping")
+    notify_systemd("STOPPING=1")
+    if health is not None:
+        health.close()
     await server.stop()
     return 0
 

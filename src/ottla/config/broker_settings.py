@@ -812,6 +812,7 @@ DYNAMIC_ONLY_SETTINGS: Final[Mapping[str, Setting]] = table(
 
 OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
     [
+        Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY),
         Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY),
         Setting("ottla.jafka.file.size", LONG, 1_073_741_824, at_least(6), LOW, READ_ONLY),
         Setting("ottla.jafka.flush.intervals", LIST, (), BY_TOPIC, LOW, READ_ONLY),

@@ -675,6 +675,10 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "unstable.api.versions.enable": "Whether unstable API versions are advertised. " + NOTHING_UNSTABLE,
     "unstable.feature.versions.enable": "Whether unstable feature levels are allowed. " + NOTHING_UNSTABLE,
+    "ottla.cluster.id": (
+        "The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails if the "
+        "directories belong to another cluster."
+    ),
     "ottla.flush.policy": (
         "When records are acknowledged and become visible. `fsync`: once they are on disk, so they survive power loss. "
         "`os`: once they are in the page cache, so they survive a broker crash, as in Kafka."

@@ -154,7 +154,7 @@ class LocalEngine:
             raise StartError(
                 f"{directories[0].path} belongs to node {known.node_id}, and node.id is {self._config.node_id}"
             )
-        cluster_id = known.cluster_id if known is not None else format_uuid(random_uuid())
+        cluster_id = self._cluster_id(known)
         for directory in directories:
             if directory.meta is None:
                 if self._is_read_only:
@@ -163,6 +163,19 @@ class LocalEngine:
         meta = directories[0].meta
         assert meta is not None
         return meta
+
+    def _cluster_id(self, stored: MetaProperties | None) -> str:
+        configured = self._config.text("ottla.cluster.id")
+        if stored is None:
+            if configured and not (configured.isascii() and configured.isprintable()):
+                raise StartError(f"ottla.cluster.id (CLUSTER_ID) is {configured!a}; expected printable ASCII")
+            return configured or format_uuid(random_uuid())
+        if configured and configured != stored.cluster_id:
+            raise StartError(
+                f"the log directories belong to cluster {stored.cluster_id}, but ottla.cluster.id (CLUSTER_ID) is "
+                f"{configured!a}; correct or remove that setting"
+            )
+        return stored.cluster_id
 
     def _find_metadata_log(self) -> MetadataLog:
         node_id = self._config.node_id

@@ -17,7 +17,9 @@ def _load() -> Checksum:
     try:
         checksum: Checksum = load_extension("crc32c", "_crc32c").crc32c
     except ImportError:  # the package has a different layout
-        from crc32c import crc32c as checksum
+        import crc32c as package
+
+        checksum = package.crc32c
     return checksum
 
 

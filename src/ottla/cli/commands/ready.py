@@ -1,7 +1,7 @@
-"""`ottla ready`: waits until a cluster serves clients, for scripts that have just started one.
+"""`ottla ready`: wait until clients can create topics, produce, consume and join groups.
 
-Ready means that the next create, produce, consume and joining of a group will work: a broker answers, would create a
-topic (asked without doing it), gives out a producer id and has read what it knows of groups.
+The probe validates a topic without creating it, acquires a producer id and lists groups. It also checks that every
+partition has a leader and that the cluster is large enough for its replication factors.
 """
 
 from __future__ import annotations
@@ -15,14 +15,23 @@ import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, code_of, describe_error, print_json, run, say, say_error
+from ottla.cli.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
+from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import ClusterUnreachable
-from ottla.errors import KafkaError, UnsupportedVersion
+from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
+from ottla.errors import (
+    BrokerNotAvailable,
+    InvalidReplicationFactor,
+    KafkaError,
+    LeaderNotAvailable,
+    UnsupportedVersion,
+)
 
 PROBE_TOPIC: Final = "ottla-ready-probe"
 PAUSE_SECONDS: Final = 0.05
 NO_GROUPS_STATE: Final = "Dead"
-"""Asking for groups in this state costs an empty answer, or the error of a coordinator that is still loading."""
+"""Listing groups in this state returns nothing, or the error of a coordinator that is still loading."""
 
 
 @click.command(epilog=examples("ottla ready --timeout 30", "ottla ready --quiet && ottla topics list"))
@@ -35,17 +44,20 @@ NO_GROUPS_STATE: Final = "Dead"
     show_default=True,
     help="Seconds to wait.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Say nothing.")
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing.")
+@click.option("--socket", metavar="PATH", help="Query a local broker's --health-socket instead of its listener.")
 @json_option
 @bootstrap_option
-def ready(timeout_seconds: float, quiet: bool, as_json: bool, bootstrap: str) -> None:
-    """Wait until a cluster serves clients. Exits 0 then, 3 when nothing answered in time, 1 when it was not ready."""
+def ready(timeout_seconds: float, quiet: bool, socket: str | None, as_json: bool, bootstrap: str) -> None:
+    """Wait until a cluster serves clients. Exits with 0 if it is ready, 1 if it is not, 3 if it is unreachable."""
 
     async def work() -> int:
         started = time.monotonic()
         deadline = started + timeout_seconds
+        error: KafkaError | None = None
         while True:
-            error = await why_not_ready(bootstrap, max(deadline - time.monotonic(), PAUSE_SECONDS))
+            previous, remaining = error, max(deadline - time.monotonic(), PAUSE_SECONDS)
+            error = await why_not_ready(bootstrap, remaining, socket)
             if error is None:
                 seconds = time.monotonic() - started
                 if as_json:
@@ -54,6 +66,7 @@ def ready(timeout_seconds: float, quiet: bool, as_json: bool, bootstrap: str) ->
                     say(f"ready after {seconds:.1f} s")
                 return DONE
             if time.monotonic() + PAUSE_SECONDS >= deadline:
+                error = previous or error  # the deadline may have interrupted the last attempt
                 break
             await asyncio.sleep(PAUSE_SECONDS)
         if as_json:
@@ -65,30 +78,72 @@ def ready(timeout_seconds: float, quiet: bool, as_json: bool, bootstrap: str) ->
     run(work())
 
 
-async def why_not_ready(bootstrap: str, patience_seconds: float) -> KafkaError | None:
-    """Try once what clients need; return what failed. A broker that hangs in the middle of it is no answer."""
+async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | None = None) -> KafkaError | None:
+    """Probe the cluster, or a health socket, once. Returns the first failure, or None if it is ready."""
     try:
-        async with asyncio.timeout(patience_seconds):
-            return await _first_failure(bootstrap, patience_seconds)
+        async with asyncio.timeout(timeout_seconds):
+            return await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds))
     except TimeoutError:
-        return ClusterUnreachable({bootstrap: f"no answer within {patience_seconds:.1f} s"})
+        return ClusterUnreachable({socket or bootstrap: f"no answer within {timeout_seconds:.1f} s"})
 
 
-async def _first_failure(bootstrap: str, patience_seconds: float) -> KafkaError | None:
-    admin = Admin(bootstrap, cluster=cluster_settings(patience_ms=int(patience_seconds * 1000)))
+async def _reported_failure(socket: str) -> KafkaError | None:
+    try:
+        status = await read_health_socket(socket)
+    except OSError as error:
+        return ClusterUnreachable({socket: error.strerror or str(error)})
+    return None if status == READY else BrokerNotAvailable(status)
+
+
+async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError | None:
+    admin = Admin(bootstrap, cluster=cluster_settings(patience_ms=int(timeout_seconds * 1000)))
     try:
         await admin.start()
         probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
         result = probe.get(PROBE_TOPIC)
         if isinstance(result, KafkaError) and result.retriable:
             return result
+        await _check_topics(admin)
         await admin.acquire_producer_id()
-        with suppress(
-            UnsupportedVersion
-        ):  # brokers before 2.6 know no filter, and listing all is too much to ask often
+        with suppress(UnsupportedVersion):  # brokers before 2.6 cannot filter, and listing all groups is expensive
             await admin.groups.list_groups(states=[NO_GROUPS_STATE])
     except KafkaError as error:
         return error
     finally:
         await admin.close()
     return None
+
+
+async def _check_topics(admin: Admin) -> None:
+    """Raise if a partition has no leader, or a topic that clients need cannot be created."""
+    topics = await admin.list_topics(include_internal=True)
+    live = {broker.node_id for broker in (await admin.describe_cluster()).brokers}
+    if not live:
+        raise BrokerNotAvailable("no broker is registered yet")
+    for topic in topics:
+        for partition in topic.partitions:
+            if partition.leader not in live:
+                raise LeaderNotAvailable(
+                    f"{topic.name}-{partition.partition} has no leader: it is assigned to {list(partition.replicas)} "
+                    f"and the live brokers are {sorted(live)}"
+                )
+    factors = await _replication_factors(admin, min(live))
+    if problems := replication_problems(factors, len(live), {topic.name for topic in topics}):
+        raise InvalidReplicationFactor(problems[0])
+
+
+async def _replication_factors(admin: Admin, node_id: int) -> dict[str, int]:
+    """Return the factors that matter for readiness; none if the broker does not reveal its settings."""
+    resource = ConfigResource.broker(node_id)
+    try:
+        entries = (await admin.describe_configs([resource], list(REPLICATION_FACTORS))).get(resource, {})
+    except UnsupportedVersion:
+        return {}
+    if isinstance(entries, KafkaError):
+        return {}
+    # A single Kafka broker often keeps the default of 3 for features that it does not use.
+    return {
+        name: int(entry.value)
+        for name, entry in entries.items()
+        if entry.value and entry.value.isdecimal() and (name == OFFSETS_FACTOR or not entry.is_default)
+    }

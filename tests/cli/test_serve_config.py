@@ -1,0 +1,122 @@
+"""Precedence of configuration sources, and the conventions of the apache/kafka image."""
+
+import json
+import re
+
+import pytest
+
+from ottla.cli.serve import serve_parser
+from ottla.cli.serve_config import read_config
+from ottla.config import container
+from ottla.config.values import ConfigError
+from tests.support.pages import ROOT
+from tests.support.process import command, refused, started
+
+CLUSTER_ID = "b3R0bGEtdGVzdC1jbHVzdA"
+ENTRYPOINT = json.loads(re.search(r"ENTRYPOINT (.*)", (ROOT / "contrib/Containerfile").read_text())[1])[2:]
+
+
+@pytest.fixture
+def configure(monkeypatch, tmp_path):
+    monkeypatch.setattr(container, "MOUNTED_PROPERTIES", str(tmp_path / "mounted.properties"))
+    monkeypatch.setattr(container, "SECRETS", str(tmp_path))
+
+    def configure(*words, **environment):
+        with monkeypatch.context() as patch:
+            for name, value in environment.items():
+                patch.setenv(name, value)
+            return read_config(serve_parser().parse_args(map(str, words)))
+
+    return configure
+
+
+def addresses(config):
+    return ",".join(map(str, config.listeners)), ",".join(map(str, config.advertised_listeners))
+
+
+def test_each_override_is_reported(configure, tmp_path):
+    file = tmp_path / "server.properties"
+    file.write_text("num.partitions=3\nbroker.rack=a\nlog.retention.hours=1\n")
+    config = configure(
+        *(file, "--listen", "127.0.0.1:1", "-o", "num.partitions=4"),
+        KAFKA_NUM_PARTITIONS="2",
+        KAFKA_BROKER_RACK="a",
+        KAFKA_LISTENERS="SSL://:2",
+        KAFKA_LOG_RETENTION_MS="5",
+    )
+    assert config.num_partitions == 4
+    assert config.warnings == [
+        f"num.partitions from {file} overrides the environment",
+        "listeners from --listen overrides the environment: using PLAINTEXT://127.0.0.1:1 instead of SSL://:2",
+        f"num.partitions from -o overrides {file}",
+        f"log.retention.ms from the environment overrides log.retention.hours from {file}",
+    ]
+
+
+def test_overridden_secrets_are_not_shown(configure):
+    config = configure("-o", "ottla.jafka.password=plain:new", KAFKA_OTTLA_JAFKA_PASSWORD="plain:old")
+    assert config.warnings == ["ottla.jafka.password from -o overrides the environment"]
+
+
+def test_the_image_needs_no_settings(configure):
+    config = configure(*ENTRYPOINT)
+    assert addresses(config) == ("PLAINTEXT://0.0.0.0:9092", "PLAINTEXT://localhost:9092")
+    assert (config.log_dirs, config.warnings) == (("/var/lib/ottla",), [])
+
+
+@pytest.mark.parametrize("variable", ["KAFKA_LOG_DIRS", "KAFKA_LOG_DIR"])
+def test_the_environment_replaces_the_defaults_of_the_image(configure, variable):
+    config = configure(*ENTRYPOINT, KAFKA_LISTENERS="PLAINTEXT://:29092", **{variable: "/data"})
+    assert addresses(config) == ("PLAINTEXT://:29092", "PLAINTEXT://:29092")
+    assert config.log_dirs == ("/data",)
+
+
+def test_listeners_follow_the_advertised_ones(configure):
+    advertised = "IN://broker:19092,OUT://[::1]:9094"
+    config = configure(
+        *ENTRYPOINT,
+        KAFKA_ADVERTISED_LISTENERS=advertised,
+        KAFKA_LISTENER_SECURITY_PROTOCOL_MAP="IN:PLAINTEXT,OUT:PLAINTEXT",
+    )
+    assert addresses(config) == ("IN://0.0.0.0:19092,OUT://0.0.0.0:9094", advertised)
+
+
+@pytest.mark.parametrize("variable", ["KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"])
+def test_a_secure_listener_never_becomes_plaintext(configure, monkeypatch, variable):
+    def reject(properties):
+        raise ConfigError(properties["listeners"])
+
+    monkeypatch.setattr("ottla.cli.serve_config.BrokerConfig.from_properties", reject)
+    with pytest.raises(ConfigError, match=r"^SASL_SSL://[^,]*:9093$"):
+        configure(*ENTRYPOINT, **{variable: "SASL_SSL://localhost:9093"})
+
+
+def test_mounted_files_are_read_only_in_the_image(configure, tmp_path):
+    (tmp_path / "mounted.properties").write_text("num.partitions=3\nbroker.rack=a\n")
+    (tmp_path / "password").write_bytes(b"secret\r\n")
+    config = configure(
+        *ENTRYPOINT, KAFKA_BROKER_RACK="b", KAFKA_SSL_KEYSTORE_FILENAME="a.p12", KAFKA_SSL_KEY_CREDENTIALS="password"
+    )
+    assert (config.num_partitions, config.rack) == (3, "b")
+    assert (config.raw["ssl.keystore.location"], config.raw["ssl.key.password"]) == (f"{tmp_path}/a.p12", "secret")
+    assert configure().num_partitions == 1
+
+
+def test_data_left_in_the_default_volume_is_reported(configure, tmp_path):
+    (tmp_path / "meta.properties").touch()
+    assert configure("--container", tmp_path).warnings == []
+    assert "is not served" in configure("--container", tmp_path, KAFKA_LOG_DIRS="/data").warnings[0]
+
+
+def test_an_unrelated_cluster_id_variable_is_ignored_outside_the_image(configure):
+    assert configure(CLUSTER_ID="prod-eu").text("ottla.cluster.id") is None
+    assert configure(*ENTRYPOINT, CLUSTER_ID="prod-eu").text("ottla.cluster.id") == "prod-eu"
+
+
+def test_the_cluster_id_is_stored_and_then_enforced(tmp_path, monkeypatch):
+    monkeypatch.setenv("CLUSTER_ID", CLUSTER_ID)
+    for _ in range(2):
+        with started(tmp_path):
+            assert f"cluster.id={CLUSTER_ID}\n" in (tmp_path / "meta.properties").read_text()
+    code, message = refused(command(tmp_path), {"CLUSTER_ID": "B" * 22})
+    assert (code, f"belong to cluster {CLUSTER_ID}" in message) == (1, True)

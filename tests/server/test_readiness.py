@@ -1,0 +1,90 @@
+"""A broker that cannot serve its clients logs the cause and tells `ottla ready` and its supervisor."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from ottla.config.replication import REPLICATION_FACTORS, replication_problems
+from tests.support.process import READY, SECONDS, command, refused
+
+
+@contextmanager
+def supervised(directory, *settings, is_abstract=False):
+    """Run a broker as systemd does. `log` is set once it has stopped."""
+    with tempfile.TemporaryDirectory() as sockets, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind("\0" * is_abstract + f"{sockets}/notify")
+        systemd.settimeout(SECONDS)
+        with subprocess.Popen(
+            [*command(directory, *settings), "--health-socket", f"{sockets}/health"],
+            env={**os.environ, "NOTIFY_SOCKET": "@" * is_abstract + f"{sockets}/notify"},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as process:
+            broker = SimpleNamespace(health=f"{sockets}/health")
+            try:
+                broker.notification = systemd.recv(4096).decode()
+                broker.address = process.stdout.readline().removeprefix(READY).strip()
+                yield broker
+            finally:
+                process.terminate()
+                broker.log = process.communicate(timeout=SECONDS)[1]
+        assert systemd.recv(4096) == b"STOPPING=1"
+
+
+def ottla(*words):
+    done = subprocess.run([sys.executable, "-m", "ottla", *words], capture_output=True, text=True, check=False)
+    return done.returncode, done.stderr
+
+
+def assert_not_ready(broker, cause):
+    assert cause in broker.notification
+    for words in (["-b", broker.address, "--timeout", "3"], ["--socket", broker.health, "--timeout", "1"]):
+        code, message = ottla("ready", *words)
+        assert (code, cause in message) == (1, True), message
+
+
+def test_a_healthy_broker_is_ready_until_it_stops(tmp_path):
+    with supervised(tmp_path, is_abstract=sys.platform == "linux") as broker:
+        assert broker.notification == "READY=1\nSTATUS=ready"
+        assert ottla("ready", "-b", broker.address)[0] == ottla("ready", "--socket", broker.health)[0] == 0
+    assert "not ready" not in broker.log
+    assert ottla("ready", "--socket", broker.health, "--timeout", "0.1")[0] == 3
+
+
+@pytest.mark.parametrize("setting", ["offsets.topic.replication.factor", "transaction.state.log.replication.factor"])
+def test_an_unreachable_replication_factor_fails_readiness(tmp_path, setting):
+    with supervised(tmp_path, f"{setting}=3") as broker:
+        assert_not_ready(broker, f"{setting} is 3")
+    assert f"{setting} is 3" in broker.log
+
+
+def test_the_factor_of_an_existing_topic_does_not_matter():
+    factors = dict.fromkeys(REPLICATION_FACTORS, 3)
+    assert len(replication_problems(factors, 1, ())) == 4
+    assert replication_problems(factors, 3, ()) == []
+    (problem,) = replication_problems(factors, 1, {"__consumer_offsets", "__transaction_state", "__share_group_state"})
+    assert "default.replication.factor" in problem
+
+
+def test_a_changed_node_id_fails_readiness_until_it_is_restored(tmp_path):
+    with supervised(tmp_path) as broker:
+        assert ottla("topics", "create", "orders", "-b", broker.address)[0] == 0
+    assert refused(command(tmp_path, "node.id=2"))[0] == 1
+    meta = tmp_path / "meta.properties"
+    original = meta.read_text()
+
+    meta.write_text(original.replace("node.id=1", "node.id=2"))
+    with supervised(tmp_path, "node.id=2") as broker:
+        assert_not_ready(broker, "no leader")
+    assert "orders-0 is assigned to [1] and node.id is 2" in broker.log
+
+    meta.write_text(original)
+    with supervised(tmp_path) as broker:
+        assert ottla("ready", "-b", broker.address)[0] == 0
