@@ -122,9 +122,12 @@ class ReadResult:
     `available_bytes` is the size that the read would have without a byte limit, if larger. `is_behind` means that more
     data follows that needs another read, for example in the next segment. As in Kafka, `aborted_transactions` is None
     if the first batch exceeds the limit.
+
+    If the data must be loaded first, the result is empty and `pending` is a ticket that settles when the read should be
+    repeated, or fails with the error to report. The load continues even if nobody waits for it.
     """
 
-    __slots__ = ("aborted_transactions", "available_bytes", "is_behind", "size_bytes", "spans")
+    __slots__ = ("aborted_transactions", "available_bytes", "is_behind", "pending", "size_bytes", "spans")
 
     def __init__(
         self,
@@ -133,12 +136,14 @@ class ReadResult:
         aborted_transactions: Sequence[AbortedTransaction] | None = (),
         available_bytes: int = 0,
         is_behind: bool = False,
+        pending: Ticket | None = None,
     ) -> None:
         self.spans = spans
         self.size_bytes = size_bytes
         self.aborted_transactions = aborted_transactions
         self.available_bytes = available_bytes
         self.is_behind = is_behind
+        self.pending = pending
 
 
 @final
@@ -313,7 +318,10 @@ class RecordLog(Protocol):
         """Return the state of the partition's active producers."""
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
-        """Call `callback` on the event loop whenever a partition's high watermark or last stable offset advances."""
+        """Call `callback` on the event loop after a high watermark, last stable offset or log start offset changes.
+
+        Fetch sessions rely on this: they do not read an idle partition again until it is reported.
+        """
 
 
 class LogDirectories(Protocol):

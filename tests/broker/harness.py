@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from ottla.broker.fetch.fetch_sessions import FetchEntry
+from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.model import ZERO_TOPIC_ID
 from ottla.records.builder import BatchBuilder

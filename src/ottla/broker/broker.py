@@ -10,8 +10,9 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchEntry, FetchSessions
-from ottla.broker.fetch.reader import FetchPlan, FetchReader, Reply
+from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchSessions
+from ottla.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.broker.fetch.reader import FetchReader, Reply
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.features import SUPPORTED_FEATURES, FeatureRange
@@ -109,9 +110,9 @@ class Broker:
         """True if acks=all does not wait for a flush (ottla.flush.policy=os)."""
         self._topics: dict[str, Topic] = {}
         self._topics_by_id: dict[TopicId, Topic] = {}
-        self._purgatory: Purgatory[TopicPartition] = Purgatory(timers)
-        self._fetching = FetchReader(membership.node_id, self._partition_of, self._purgatory, clock)
-        log.on_advance(self._purgatory.wake)
+        self._purgatory: Purgatory[FetchPlan] = Purgatory(timers)
+        self._fetch_reader = FetchReader(membership.node_id, self._partition_of, self._purgatory, clock)
+        log.on_advance(self._on_advance)
         directories.on_moved(self._note_moved)
         metadata.listen(self)
 
@@ -292,7 +293,14 @@ class Broker:
                 self._log.delete(partition.topic_partition)
             except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
                 _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
-            self._purgatory.wake(partition.topic_partition)
+        self._fetch_reader.notify(topic.partitions)
+
+    def _on_advance(self, changed: TopicPartition) -> None:
+        topic = self._topics.get(changed.topic)
+        if topic is not None and changed.partition < len(topic.partitions):
+            partition = topic.partitions[changed.partition]
+            if self._fetch_reader.is_watched(partition):
+                self._fetch_reader.notify([partition])
 
     def _note_moved(self, partition: TopicPartition, directory_id: bytes) -> None:
         try:
@@ -357,21 +365,21 @@ class Broker:
             self._prepare_first_append(partition)
         return partition.leader_epoch
 
-    def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[TopicPartition]:
-        """Read by the one fetch rule: what there is, or the wait after which `reply` is called with it."""
+    def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
+        """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
         self._limit(plan)
-        return self._fetching.fetch(plan, reply)
+        return self._fetch_reader.fetch(plan, reply)
 
     def fetch_in_steps(
         self, plan: FetchPlan, ready: Callable[[], None]
-    ) -> Steps[list[PartitionRead] | Waiting[TopicPartition]]:
-        """As `fetch`, for long plans. After a wait `ready` is called, and `read_in_steps` gives what there is then."""
+    ) -> Steps[list[PartitionRead] | Waiting[FetchPlan]]:
+        """As `fetch`, for long plans. After a wait, `ready` is called and must run `read_in_steps`."""
         self._limit(plan)
-        return self._fetching.fetch_in_steps(plan, ready)
+        return self._fetch_reader.fetch_in_steps(plan, ready)
 
     def read_in_steps(self, plan: FetchPlan) -> Steps[list[PartitionRead]]:
-        """Read a plan that was waited for."""
-        return self._fetching.read_in_steps(plan)
+        """Return the reads of a long plan whose wait has ended."""
+        return self._fetch_reader.read_in_steps(plan)
 
     def _limit(self, plan: FetchPlan) -> None:
         plan.max_bytes = min(plan.max_bytes, self._fetch_max_bytes)
@@ -386,7 +394,7 @@ class Broker:
         self.check_writable()
         check_not_internal(topic)
         log_start_offset = partition.delete_records(before_offset)
-        self._purgatory.wake(TopicPartition(topic, number))
+        self._fetch_reader.notify([partition])
         return log_start_offset
 
     def offset_for_timestamp(
@@ -412,7 +420,7 @@ class Broker:
         return partition.end_offset_for_epoch(leader_epoch)
 
     def _partition_of(self, entry: FetchEntry) -> Partition:
-        """The partition that an entry of a fetch names, by id or by name; a session learns the name of an id late."""
+        """Resolve a fetch entry by topic id or name, and fill in the name of an id that was unknown before."""
         if entry.topic is None:
             topic = self._topics_by_id.get(entry.topic_id)
             if topic is None:

@@ -48,7 +48,9 @@ NOT_FOUND = TimestampOffset(NO_TIMESTAMP_MS, NO_OFFSET, NO_LEADER_EPOCH)
 class PartitionRead:
     """The result of fetching one partition: spans to send, or an error.
 
-    `available_bytes` and `is_behind` come from `engine.ReadResult`. `aborted_transactions` is None except under
+    `available_bytes`, `is_behind` and `pending` come from `engine.ReadResult`.
+
+    `aborted_transactions` is None except under
     read_committed. The owner must send the spans, which releases them, or call `release`.
     """
 
@@ -58,11 +60,14 @@ class PartitionRead:
         "diverging_epoch",
         "error",
         "is_behind",
+        "is_caught_up",
         "is_unknown",
         "leader_epoch",
         "leader_id",
         "offsets",
+        "pending",
         "size_bytes",
+        "source",
         "spans",
     )
 
@@ -73,6 +78,11 @@ class PartitionRead:
         self.size_bytes = 0
         self.available_bytes = 0
         self.is_behind = False
+        self.is_caught_up = False
+        """True if there is nothing to read until the partition's offsets change."""
+        self.pending: Ticket | None = None
+        self.source: Partition | None = None
+        """The partition that was read; None after an error."""
         self.aborted_transactions: Sequence[AbortedTransaction] | None = None
         self.diverging_epoch: EpochEndOffset | None = None
         self.is_unknown = False
@@ -179,11 +189,19 @@ class Partition:
         read = PartitionRead(offsets)
         is_committed_only = isolation is not _UNCOMMITTED
         end = offsets.last_stable_offset if is_committed_only else offsets.high_watermark
+        read.source = self
+        if is_committed_only:
+            read.aborted_transactions = ()
+        if offset == end:
+            read.is_caught_up = True
+            return read
         result = self._log.read(self.topic_partition, offset, ReadLimit(max_bytes, end, at_least_one_batch))
+        read.is_caught_up = offset > end
         read.spans = result.spans
         read.size_bytes = result.size_bytes
         read.available_bytes = result.available_bytes
         read.is_behind = result.is_behind
+        read.pending = result.pending
         if is_committed_only:
             read.aborted_transactions = result.aborted_transactions
         return read

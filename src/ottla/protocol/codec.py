@@ -36,6 +36,7 @@ __all__ = [
     "decode",
     "decode_in_steps",
     "decode_with_end",
+    "element_codec",
     "encode",
     "encode_parts",
     "encode_parts_in_steps",
@@ -143,6 +144,14 @@ def encode_parts_in_steps(message: Message, version: int) -> Generator[None, Non
     writer = Writer()
     yield from _divisible_plan(type(message), version).write_in_steps(writer, message)
     return writer.finish()
+
+
+def element_codec(message: StructType, element: StructType, version: int) -> Codec:
+    """Return the codec of a struct that is an array element of `message`, for building an `EncodedArray`."""
+    versions = _plans.setdefault(element, {})
+    if version not in versions:
+        versions[version] = StructCodec(element, version, flexible=version in message.SCHEMA.flexible)
+    return versions[version]
 
 
 def _plan(cls: StructType, version: int) -> Codec:

@@ -11,6 +11,7 @@ check of their own. Which field has which type is decided by the declarations; `
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from librt.strings import (
@@ -26,7 +27,7 @@ from librt.strings import (
 )
 from mypy_extensions import i16, i32, i64
 
-from ottla.protocol.schema import Records, Span
+from ottla.protocol.schema import EncodedArray, Records, Span
 
 MAX_STRING_BYTES: Final = 32767
 MAX_ARRAY_COUNT: Final = 1_000_000
@@ -277,6 +278,20 @@ class Writer:
             self.parts.append(self.merged.getvalue())
         return self.parts
 
+    def finish_array(self, count: int, source: object = None) -> list[Any]:
+        """Return the `count` elements written so far as the value of an array field."""
+        array = EncodedArray()
+        array.encoded_count = count
+        array.parts = self.finish()
+        array.source = source
+        return array
+
+    def splice(self, parts: Sequence[bytes | memoryview | Span]) -> None:
+        """Append parts without copying them."""
+        self.parts.append(self.merged.getvalue())
+        self.merged.truncate(0)
+        self.parts.extend(parts)
+
     def boolean(self, value: object) -> None:
         self.merged.append(1 if value else 0)
 
@@ -372,12 +387,7 @@ class Writer:
         if value is None:
             raise EncodeError("null in records that cannot be null")
         self.length(records_size_bytes(value), compact)
-        self.parts.append(self.merged.getvalue())
-        self.merged = BytesWriter()
-        if isinstance(value, (bytes, memoryview)):
-            self.parts.append(value)
-        else:
-            self.parts.extend(value)
+        self.splice((value,) if isinstance(value, (bytes, memoryview)) else value)
 
     def nullable_count(self, value: list[Any] | None, compact: bool) -> None:
         self.length(-1 if value is None else len(value), compact)
@@ -385,7 +395,11 @@ class Writer:
     def count(self, value: list[Any] | None, compact: bool) -> None:
         if value is None:
             raise EncodeError("null in an array that cannot be null")
-        self.length(len(value), compact)
+        if isinstance(value, EncodedArray):
+            self.length(value.encoded_count + len(value), compact)
+            self.splice(value.parts)
+        else:
+            self.length(len(value), compact)
 
     def tag(self, tag: int, content: bytes) -> None:
         """Write one tagged field, whose number of bytes stands before its content."""

@@ -292,6 +292,20 @@ class Schema:
 
 
 @dataclass_transform(kw_only_default=True)
+class EncodedArray(list[Any]):
+    """The value of an array field whose elements are already encoded, for one version (`Writer.finish_array`).
+
+    The encoded elements are not visible as list items. Items added to the list are written after them.
+    """
+
+    __slots__ = ("encoded_count", "parts", "source")
+
+    encoded_count: int
+    parts: list[bytes | memoryview | Span]
+    source: object
+    """What the elements were encoded from, for code that inspects the message."""
+
+
 class StructType(type):
     """Turns the fields of a declaration into slots, and keeps their specifiers in `SCHEMA`."""
 

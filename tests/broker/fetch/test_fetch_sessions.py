@@ -12,12 +12,14 @@ from ottla.broker.fetch.fetch_sessions import (
     LAST_EPOCH,
     NO_SESSION,
     FetchContext,
-    FetchEntry,
     FetchSessions,
     PartitionKey,
     next_epoch,
 )
-from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch
+from ottla.broker.fetch.plan import FetchEntry
+from ottla.broker.partition import PartitionRead
+from ottla.engine import LogOffsets
+from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch, OffsetOutOfRange
 from ottla.model import ZERO_TOPIC_ID
 from ottla.testing.clock import ManualClock
 
@@ -33,21 +35,21 @@ def asked(*partitions: int, offset: int = 0) -> dict[PartitionKey, FetchEntry]:
     return {("t", number): FetchEntry("t", ZERO_TOPIC_ID, number, offset, 1000) for number in partitions}
 
 
+def entries(context: FetchContext) -> list[FetchEntry]:
+    assert context.session is not None
+    return context.session.tracker.active_in_order()
+
+
 def told(
     context: FetchContext, *, high_watermark: int = 5, records: Sequence[int] = (), errors: Sequence[int] = ()
 ) -> list[int]:
     """Answer every partition and return which ones the answer names."""
     named = []
-    for key, entry in list(context.entries.items()):
-        if context.should_answer(
-            key,
-            entry,
-            high_watermark=high_watermark,
-            log_start_offset=0,
-            size_bytes=10 if entry.partition in records else 0,
-            is_error=entry.partition in errors,
-            is_diverging=False,
-        ):
+    for entry in entries(context):
+        offsets = LogOffsets(0, high_watermark, high_watermark, high_watermark)
+        read = PartitionRead(offsets, OffsetOutOfRange() if entry.partition in errors else None)
+        read.size_bytes = 10 if entry.partition in records else 0
+        if context.include(entry, read):
             named.append(entry.partition)
     return named
 
@@ -83,7 +85,7 @@ def test_a_partition_with_records_is_read_last_next_time() -> None:
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2)))
     told(cache.resume(100, 1, {}), records=[0])
 
-    assert [entry.partition for entry in cache.resume(100, 2, {}).entries.values()] == [1, 2, 0]
+    assert [entry.partition for entry in entries(cache.resume(100, 2, {}))] == [1, 2, 0]
 
 
 def test_an_incremental_request_adds_moves_and_forgets() -> None:
@@ -92,7 +94,7 @@ def test_an_incremental_request_adds_moves_and_forgets() -> None:
 
     context = cache.resume(100, 1, asked(1, 2, offset=7), [("t", 0)])
 
-    assert {entry.partition: entry.fetch_offset for entry in context.entries.values()} == {1: 7, 2: 7}
+    assert {entry.partition: entry.fetch_offset for entry in entries(context)} == {1: 7, 2: 7}
 
 
 def test_a_wrong_epoch_is_refused_and_does_not_advance_the_session() -> None:
@@ -146,7 +148,7 @@ def test_a_full_cache_answers_without_a_session() -> None:
     context = cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2))
 
     assert context.session_id == NO_SESSION
-    assert told(context) == [0, 1, 2]
+    assert all(context.include(entry, PartitionRead(LogOffsets(0, 0, 0, 0))) for entry in asked(0, 1, 2).values())
 
 
 def test_a_session_unused_for_the_eviction_time_gives_up_its_slot() -> None:

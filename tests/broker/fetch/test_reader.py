@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from ottla.broker.fetch.fetch_sessions import FetchEntry
-from ottla.broker.fetch.reader import FetchPlan, FetchReader
+from ottla.broker.fetch.plan import FetchEntry, FetchPlan
+from ottla.broker.fetch.reader import FetchReader
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition, PartitionRead
@@ -18,7 +18,7 @@ from ottla.errors import (
     UnknownLeaderEpoch,
     UnknownTopicOrPartition,
 )
-from ottla.model import IsolationLevel, TopicId, TopicPartition
+from ottla.model import IsolationLevel, TopicId
 from ottla.testing.cluster import RunningBroker
 from tests.broker.harness import TOPIC, append, batch, broker_with_topic, entry
 from tests.support.turns import finish
@@ -45,7 +45,7 @@ def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
     return result
 
 
-def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiting[TopicPartition]]:
+def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiting[FetchPlan]]:
     """Fetch what must wait; the list gets the answer."""
     answers: list[Reads] = []
     result = running.broker.fetch(wanted, answers.append)
@@ -194,13 +194,13 @@ def test_what_was_read_to_tell_that_a_wait_is_over_is_the_answer() -> None:
             asked.append(wanted)
             return running.broker.partition(TOPIC, wanted.partition)
 
-        purgatory: Purgatory[TopicPartition] = Purgatory(running.broker.timers)
+        purgatory: Purgatory[FetchPlan] = Purgatory(running.broker.timers)
         fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock)
         answers: list[Reads] = []
         assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), answers.append), Waiting)
         for number in (1, 2):
             append(running, b"one")
-            purgatory.wake(TopicPartition(TOPIC, 0))
+            fetching.notify([running.broker.partition(TOPIC, 0)])
             assert len(asked) == 1 + number
 
         assert [sizes(reads) for reads in answers] == [[2 * SIZE]]

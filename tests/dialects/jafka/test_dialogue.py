@@ -14,8 +14,7 @@ import pytest
 import uvloop
 
 from ottla.broker.adapters.value_reader import STRETCH_BYTES, take_bytes
-from ottla.broker.fetch.fetch_sessions import FetchEntry
-from ottla.broker.fetch.reader import FetchPlan
+from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import PartitionRead
 from ottla.broker.runtime.purgatory import Waiting

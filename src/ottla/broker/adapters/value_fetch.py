@@ -11,8 +11,7 @@ from typing import Final
 
 from ottla.broker.adapters.value_reader import STRETCH_BYTES, read_values
 from ottla.broker.broker import Broker
-from ottla.broker.fetch.fetch_sessions import FetchEntry
-from ottla.broker.fetch.reader import FetchPlan
+from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.clock import Timer
@@ -51,7 +50,7 @@ class ValueFetch:
         self._deadline = broker.clock.monotonic() + max_wait_ms / 1000
         self._encode = encode
         self._on_done = on_done
-        self._waiting: Waiting[TopicPartition] | None = None
+        self._waiting: Waiting[FetchPlan] | None = None
         self._turn: Timer | None = None
         self._count_before = 0
         """Values that were there before the wait."""

@@ -1,214 +1,215 @@
-"""The one fetch rule for every dialect: read many partitions within limits, or wait until there is enough.
+"""Read a fetch's partitions within its byte limits, or wait until enough data is available. The rules are Kafka's.
 
-A plan is read in its order. Each partition gets at most its own limit and what is left of the plan's; the first batch
-of the first partition that has one is returned even when it exceeds both, so that a reader always gets on. The answer
-is due at once when the reader does not wait, when enough bytes are there, when any partition is in error or diverges,
-or when there is more behind what was read of one, which waiting would not bring. Partitions that are unknown from the
-beginning end no wait for others: whoever asks for one asks time and again, and would never wait. Bytes count that are
-there for a partition within its own limit, also when none were left for it of the plan's. Otherwise the plan waits
-until an append brings the missing bytes or its time is over, and is then read afresh: nothing is held meanwhile. All of
-this is as Kafka does it.
+Partitions are read in order. Each gets at most its own limit and what remains of the request's. The first batch found
+is returned even if it exceeds both, so that a consumer always makes progress.
 
-A plan of many partitions (`is_long`) is read in steps, some partitions each.
+The response is immediate if the request does not wait, `min_bytes` are available, a partition has an error or a
+diverging epoch, or a read stopped at the end of an older segment. Available bytes count up to each partition's limit,
+even if the request's limit is exhausted. A partition that is unknown from the start does not end the wait for the
+others, because its consumer would otherwise poll without pause. No record data is held during a wait.
+
+A pending read (`engine.ReadResult.pending`) counts as empty and is repeated when its data has been loaded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from functools import partial
 from typing import Final, final
 
-from ottla.broker.fetch.fetch_sessions import FetchEntry
+from ottla.broker.fetch.plan import ChangeTracker, FetchEntry, FetchPlan
 from ottla.broker.partition import NO_OFFSETS, Partition, PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Clock
 from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, UnknownLeaderEpoch
-from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
+from ottla.model import NO_LEADER_EPOCH
 
-LONG_ENTRIES: Final = 256
-ENTRIES_A_STEP: Final = 32
+READS_PER_STEP: Final = 32
+IDLE_PER_READ: Final = 64
+"""How many idle entries count as one read when a step is measured out."""
 
 FindPartition = Callable[[FetchEntry], Partition]
-"""Returns the partition that an entry names, or raises why there is none."""
+"""Returns the partition that an entry names, or raises the `KafkaError` to report for it."""
+Reply = Callable[[list[PartitionRead]], None]
+"""Receives one read for each of the plan's `entries`, in order, and owns their spans."""
 
 
 @final
-class FetchPlan:
-    """What to read, in this order, and how long to wait for how much."""
+class _Pass:
+    """One pass over a plan: the reads so far, the remaining byte limit and whether the response is due."""
 
-    __slots__ = ("entries", "is_follower", "isolation", "max_bytes", "max_wait_ms", "min_bytes")
+    __slots__ = ("available_bytes", "has_known", "has_records", "is_due", "left_bytes", "plan", "reads")
 
-    def __init__(
-        self,
-        entries: Sequence[FetchEntry],
-        max_wait_ms: int,
-        min_bytes: int,
-        max_bytes: int,
-        isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
-        *,
-        is_follower: bool = False,
-    ) -> None:
-        self.entries = entries
-        self.max_wait_ms = max_wait_ms
-        self.min_bytes = min_bytes
-        self.max_bytes = max_bytes
-        self.isolation = isolation
-        self.is_follower = is_follower
+    def __init__(self, plan: FetchPlan, *, may_wait: bool) -> None:
+        self.plan = plan
+        self.reads: list[PartitionRead] = []
+        self.left_bytes = plan.max_bytes
+        self.available_bytes = 0
+        self.has_records = False
+        self.has_known = False
+        self.is_due = not may_wait or plan.max_wait_ms <= 0 or plan.min_bytes <= 0
+        if plan.has_session:
+            plan.entries = plan.tracker.active_in_order()
+            self.has_known = len(plan.entries) < len(plan.tracker.entries)
 
     @property
-    def is_long(self) -> bool:
-        """Whether there is so much to read that it had better be read in steps."""
-        return len(self.entries) > LONG_ENTRIES
+    def must_wait(self) -> bool:
+        return self.has_known and not self.is_due
 
-
-Reply = Callable[[list[PartitionRead]], None]
-"""Takes one read per entry of the plan, in its order, and owns their spans."""
-WaitReply = Callable[[list[PartitionRead] | None], None]
-"""Called once a wait is over, with all that is to be answered where that was read to tell that it is."""
+    def add(self, entry: FetchEntry, read: PartitionRead) -> None:
+        self.reads.append(read)
+        if read.is_unknown and not isinstance(read.error, InconsistentTopicId):
+            return
+        self.has_known = True
+        if read.size_bytes:
+            self.has_records = True
+            self.left_bytes = max(0, self.left_bytes - read.size_bytes)
+        self.available_bytes += _available_bytes(entry, read)
+        if _ends_wait(read) or self.available_bytes >= self.plan.min_bytes:
+            self.is_due = True
 
 
 @final
-class _Reads:
-    """What was read of a plan so far, and what its limits leave for the rest."""
+class DelayedFetch:
+    """A plan in the purgatory. It remembers each partition's available bytes, so a wake reads only what changed."""
 
-    __slots__ = ("at_least_one_batch", "found", "left_bytes")
+    __slots__ = ("_on_finish", "_reader", "_sizes", "_total_bytes")
 
-    def __init__(self, plan: FetchPlan) -> None:
-        self.found: list[PartitionRead] = []
-        self.left_bytes = plan.max_bytes
-        self.at_least_one_batch = True
+    def __init__(self, reader: FetchReader, first: _Pass, on_finish: Callable[[], None]) -> None:
+        self._reader = reader
+        self._on_finish = on_finish
+        self._total_bytes = first.available_bytes
+        self._sizes: dict[FetchEntry, int] = {}
+        if first.available_bytes:
+            for entry, read in zip(first.plan.entries, first.reads, strict=True):
+                if not read.is_caught_up:
+                    self._sizes[entry] = _available_bytes(entry, read)
+                    read.release()
 
-    def add(self, read: PartitionRead) -> None:
-        if read.size_bytes:
-            self.at_least_one_batch = False
-            self.left_bytes = max(0, self.left_bytes - read.size_bytes)
-        self.found.append(read)
-
-
-class FetchWaiter:
-    """A plan that waits for bytes. Keeps how many each partition could give, so that a wake looks at one only."""
-
-    __slots__ = ("_fetching", "_found", "_places", "_plan", "_reply", "_sizes", "_total_bytes")
-
-    def __init__(
-        self, fetching: FetchReader, plan: FetchPlan, reads: Sequence[PartitionRead], reply: WaitReply
-    ) -> None:
-        self._fetching = fetching
-        self._plan = plan
-        self._reply = reply
-        self._found: list[PartitionRead] | None = None
-        self._sizes = [_could_give(entry, read) for entry, read in zip(plan.entries, reads, strict=True)]
-        self._total_bytes = sum(self._sizes)
-        self._places: dict[tuple[str | None, int], list[int]] | None = None
-        if plan.is_long:  # where each partition stands, so that an append costs no look through all of them
-            self._places = {}
-            for i, entry in enumerate(plan.entries):
-                self._places.setdefault((entry.topic, entry.partition), []).append(i)
-
-    def is_done(self, key: TopicPartition) -> bool:
-        """Whether `key` can give the bytes that were missing, or what there is of it ends the wait anyhow."""
-        plan = self._plan
-        for i in self._places_of(key):
-            entry = plan.entries[i]
-            read = self._fetching.read_entry(entry, plan, min(entry.max_bytes, plan.max_bytes), True)
-            self._total_bytes += read.size_bytes - self._sizes[i]
-            self._sizes[i] = read.size_bytes
-            ends_wait = _ends_wait(read)
-            if len(plan.entries) == 1 and (ends_wait or self._total_bytes >= plan.min_bytes):
-                self._found = [read]  # with nothing else to read this is the answer
+    def is_done(self, key: FetchPlan) -> bool:
+        """Read the partitions that changed, and return whether the response is due."""
+        plan = key
+        changed, plan.changed = plan.changed, {}
+        for entry in changed:
+            read = self._reader.read_entry(entry, plan, min(entry.max_bytes, plan.max_bytes), True)
+            self._reader.watch(entry, plan, read)
+            self._total_bytes += read.size_bytes - self._sizes.get(entry, 0)
+            if _ends_wait(read) or self._total_bytes >= plan.min_bytes:
+                plan.probed, plan.probe = entry, read
                 return True
+            self._sizes[entry] = read.size_bytes
             read.release()
-            if ends_wait:
-                return True
-        return self._total_bytes >= plan.min_bytes
-
-    def _places_of(self, key: TopicPartition) -> Sequence[int]:
-        if self._places is not None:
-            return self._places.get((key.topic, key.partition), ())
-        return [
-            i
-            for i, entry in enumerate(self._plan.entries)
-            if entry.partition == key.partition and entry.topic == key.topic
-        ]
+        return False
 
     def finish(self) -> None:
-        """Answer with what is there."""
-        self._reply(self._found)
+        self._on_finish()
 
 
+@final
 class FetchReader:
-    """Reads plans, and lets those wait that find too little."""
+    """Reads plans, and delays those that find too little data."""
 
-    __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory")
+    __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory", "_watchers")
 
     def __init__(
-        self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[TopicPartition], clock: Clock
+        self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[FetchPlan], clock: Clock
     ) -> None:
         self._node_id = node_id
         self._find_partition = find_partition
         self._purgatory = purgatory
         self._clock = clock
+        # A watch fires once and is renewed by the next read, so an abandoned session adds nothing to later appends.
+        self._watchers: dict[Partition, dict[FetchEntry, ChangeTracker]] = {}
 
-    def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[TopicPartition]:
-        """Return what was read, or the wait after which `reply` is called with it."""
-        reads = self.read(plan)
-        if _is_enough(plan, reads):
-            return reads
-        return self._wait(plan, reads, lambda found: reply(self.read(plan) if found is None else found))
+    def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
+        """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
+        plan.tracker.begin(plan)
+        first = self._read(_Pass(plan, may_wait=True))
+        if first.must_wait:
+            return self._wait(plan, DelayedFetch(self, first, partial(self._reply, plan, reply)))
+        plan.close()
+        return first.reads
 
     def fetch_in_steps(
         self, plan: FetchPlan, ready: Callable[[], None]
-    ) -> Steps[list[PartitionRead] | Waiting[TopicPartition]]:
-        """Return what was read, or the wait after which `ready` is called: then is the time for `read_in_steps`.
-
-        An append between two steps, to what was read already, would wake nobody: such are looked at again.
-        """
-        wakes = self._purgatory.note_wakes()
-        try:
-            reads = yield from self.read_in_steps(plan)
-        finally:
-            self._purgatory.forget_wakes(wakes)
-        if _is_enough(plan, reads):
-            return reads
-        waiting = self._wait(plan, reads, lambda _: ready())
-        if not any(waiting.waiter.is_done(key) for key in wakes.keys):
-            return waiting
-        waiting.cancel()
-        return (yield from self.read_in_steps(plan))
-
-    def _wait(self, plan: FetchPlan, reads: Sequence[PartitionRead], reply: WaitReply) -> Waiting[TopicPartition]:
-        for read in reads:
-            read.release()
-        waiter = FetchWaiter(self, plan, reads, reply)
-        keys = [TopicPartition(entry.topic or "", entry.partition) for entry in plan.entries]
-        return self._purgatory.wait(waiter, keys, self._clock.monotonic() + plan.max_wait_ms / 1000)
-
-    def read(self, plan: FetchPlan) -> list[PartitionRead]:
-        """Read every entry of the plan now, within the plan's limits."""
-        reads = _Reads(plan)
-        for entry in plan.entries:
-            reads.add(self.read_entry(entry, plan, min(entry.max_bytes, reads.left_bytes), reads.at_least_one_batch))
-        return reads.found
+    ) -> Steps[list[PartitionRead] | Waiting[FetchPlan]]:
+        """As `fetch`, for long plans. After a wait, `ready` is called and must run `read_in_steps`."""
+        plan.tracker.begin(plan)
+        first = _Pass(plan, may_wait=True)
+        while self._read_step(first):
+            yield
+        if not first.must_wait:
+            plan.close()
+            return first.reads
+        delayed = DelayedFetch(self, first, ready)
+        if delayed.is_done(plan):  # records arrived between two steps
+            return (yield from self.read_in_steps(plan))
+        return self._wait(plan, delayed)
 
     def read_in_steps(self, plan: FetchPlan) -> Steps[list[PartitionRead]]:
-        """As `read`, some entries at a time."""
-        reads = _Reads(plan)
-        for number, entry in enumerate(plan.entries, 1):
-            reads.add(self.read_entry(entry, plan, min(entry.max_bytes, reads.left_bytes), reads.at_least_one_batch))
-            if number % ENTRIES_A_STEP == 0:
-                yield
-        return reads.found
+        """Return the reads of a long plan whose wait has ended."""
+        last = _Pass(plan, may_wait=False)
+        while self._read_step(last):
+            yield
+        plan.close()
+        return last.reads
+
+    def _wait(self, plan: FetchPlan, delayed: DelayedFetch) -> Waiting[FetchPlan]:
+        waiting = self._purgatory.wait(delayed, (plan,), self._clock.monotonic() + plan.max_wait_ms / 1000)
+        waiting.on_cancel = plan.close
+        return waiting
+
+    def _reply(self, plan: FetchPlan, reply: Reply) -> None:
+        last = self._read(_Pass(plan, may_wait=False))
+        plan.close()
+        reply(last.reads)
+
+    # -- reading --------------------------------------------------------------------------------------------------
+
+    def _read(self, current: _Pass) -> _Pass:
+        while self._read_step(current):
+            pass
+        return current
+
+    def _read_step(self, current: _Pass) -> bool:
+        """Read the next entries of a pass, and return whether any remain."""
+        plan = current.plan
+        entries = plan.entries
+        budget = READS_PER_STEP * IDLE_PER_READ
+        for index in range(len(current.reads), len(entries)):
+            if budget <= 0:
+                return True
+            entry = entries[index]
+            if entry.idle_read is not None:
+                current.add(entry, entry.idle_read)
+                budget -= 1
+            elif entry is plan.probed and plan.probe is not None and not current.has_records:
+                current.add(entry, plan.probe)  # it was read with the same limits
+                plan.probe = None
+            else:
+                read = self.read_entry(entry, plan, min(entry.max_bytes, current.left_bytes), not current.has_records)
+                current.add(entry, read)
+                if plan.has_session or not current.is_due:
+                    self.watch(entry, plan, read)
+                budget -= IDLE_PER_READ
+        return False
 
     def read_entry(self, entry: FetchEntry, plan: FetchPlan, max_bytes: int, at_least_one_batch: bool) -> PartitionRead:
-        """Read one partition; an error becomes part of the answer."""
+        """Read one partition. Errors are returned in the result."""
         try:
             partition = self._find_partition(entry)
-        except KafkaError as error:
-            return unknown_read(error)
+        except KafkaError as error:  # a denial takes precedence, so that it does not reveal which topics exist
+            return unknown_read(_denial(entry, plan) or error.with_traceback(None))
+        denial = _denial(entry, plan)
+        if denial is not None:
+            return unknown_read(denial)
         try:
             partition.check_leader_epoch(entry.current_leader_epoch)
             if plan.is_follower:
-                raise _no_follower(entry.current_leader_epoch)
+                raise _follower_error(entry.current_leader_epoch)
+            if entry.pending is not None and entry.pending.error is not None:
+                return PartitionRead(NO_OFFSETS, entry.pending.error)
             if entry.last_fetched_epoch != NO_LEADER_EPOCH:
                 diverging = partition.find_divergence(entry.last_fetched_epoch, entry.fetch_offset)
                 if diverging is not None:
@@ -217,39 +218,63 @@ class FetchReader:
                     return read
             return partition.read(entry.fetch_offset, max_bytes, plan.isolation, at_least_one_batch=at_least_one_batch)
         except KafkaError as error:
-            read = PartitionRead(NO_OFFSETS, error)
+            read = PartitionRead(NO_OFFSETS, error.with_traceback(None))
             read.leader_id, read.leader_epoch = self._node_id, partition.leader_epoch
             return read
 
+    # -- changes --------------------------------------------------------------------------------------------------
 
-def _no_follower(current_leader_epoch: int) -> KafkaError:
-    """There are none; as to Kafka, one that knows an epoch may know a later one than this broker does."""
+    def watch(self, entry: FetchEntry, plan: FetchPlan, read: PartitionRead) -> None:
+        """Have the entry marked as changed when `read`, which was just made, becomes outdated."""
+        partition, tracker = read.source, plan.tracker
+        if partition is None or entry.is_forgotten:
+            return
+        if entry.watchers is None:
+            watchers = self._watchers.get(partition)
+            if watchers is None:
+                watchers = self._watchers[partition] = {}
+            watchers[entry] = tracker
+            entry.watchers = watchers
+        if read.is_caught_up and tracker.latest is plan:
+            entry.idle_read = read
+        if read.pending is not entry.pending:
+            entry.pending = read.pending
+            if read.pending is not None:
+                read.pending.on_done(partial(self.notify, [partition]))
+
+    def is_watched(self, partition: Partition) -> bool:
+        return partition in self._watchers
+
+    def notify(self, partitions: list[Partition]) -> None:
+        """Report that reading these partitions may give a new result, and complete the fetches that are now due."""
+        plans: list[FetchPlan] = []
+        for partition in partitions:
+            watchers = self._watchers.pop(partition, None)
+            if watchers is not None:
+                for entry, tracker in watchers.items():
+                    entry.watchers = None
+                    tracker.mark_changed(entry)
+                    plans += tracker.plans
+        for plan in plans:
+            self._purgatory.wake(plan)
+
+
+def _denial(entry: FetchEntry, plan: FetchPlan) -> KafkaError | None:
+    return None if plan.deny is None else plan.deny(entry)
+
+
+def _follower_error(current_leader_epoch: int) -> KafkaError:
+    """Return Kafka's error for a replica that the leader does not know."""
     if current_leader_epoch != NO_LEADER_EPOCH:
-        return UnknownLeaderEpoch("there are no followers here")
-    return NotLeaderOrFollower("there are no followers here")
-
-
-def _is_enough(plan: FetchPlan, reads: Sequence[PartitionRead]) -> bool:
-    """Whether the answer is due at once. A partition that is unknown is told beside the others when they are."""
-    if plan.max_wait_ms <= 0:
-        return True
-    size_bytes = 0
-    is_any_known = False
-    for entry, read in zip(plan.entries, reads, strict=True):
-        if read.is_unknown and not isinstance(read.error, InconsistentTopicId):
-            continue
-        if _ends_wait(read):
-            return True
-        is_any_known = True
-        size_bytes += _could_give(entry, read)
-    return size_bytes >= plan.min_bytes or not is_any_known
+        return UnknownLeaderEpoch("this broker has no follower replicas")
+    return NotLeaderOrFollower("this broker has no follower replicas")
 
 
 def _ends_wait(read: PartitionRead) -> bool:
-    """Whether nothing is waited for, however little was read."""
+    """Whether the response is due regardless of `min_bytes`."""
     return read.error is not None or read.diverging_epoch is not None or read.is_behind
 
 
-def _could_give(entry: FetchEntry, read: PartitionRead) -> int:
-    """How many bytes of a partition count, be it that the plan had no room for them."""
+def _available_bytes(entry: FetchEntry, read: PartitionRead) -> int:
+    """Return the bytes that count towards `min_bytes`, including those that exceeded the request's limit."""
     return max(read.size_bytes, min(read.available_bytes, entry.max_bytes))

@@ -7,7 +7,7 @@ responds, because responding lets its connection continue, and the next request 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, Protocol, TypeVar
 
 from ottla.clock import Timer, Timers
@@ -17,69 +17,70 @@ K_contra = TypeVar("K_contra", bound=Hashable, contravariant=True)
 
 
 class Waiter(Protocol[K_contra]):
-    """A request that waits."""
+    """A delayed operation."""
 
     def is_done(self, key: K_contra) -> bool:
-        """Something happened to `key`: whether the wait is over now. Not asked again after True."""
+        """Return whether the event on `key` ends the wait. Not called again after it returns True."""
 
     def finish(self) -> None:
-        """The wait is over, be it that it is done or that the deadline has passed: answer with what there is. Once."""
+        """Respond with what is available. Called once, when the operation is done or has expired."""
 
 
 class Waiting(Generic[K]):
-    """A waiter's stay in purgatory."""
+    """The handle of a waiter in the purgatory."""
 
-    __slots__ = ("_purgatory", "_timer", "is_over", "keys", "waiter")
+    __slots__ = ("_purgatory", "_timer", "keys", "on_cancel", "waiter")
 
     def __init__(self, purgatory: Purgatory[K], waiter: Waiter[K], keys: Sequence[K]) -> None:
         self._purgatory = purgatory
         self._timer: Timer | None = None
-        self.waiter = waiter
+        self.waiter: Waiter[K] | None = waiter
+        """None once the wait has ended."""
         self.keys = keys
-        self.is_over = False
+        self.on_cancel: Callable[[], None] | None = None
 
     def start_timer(self, timers: Timers, deadline: float) -> None:
         """Expire at `deadline` (called by `Purgatory.wait`)."""
         self._timer = timers.call_at(deadline, self.finish_now)
 
     def cancel(self) -> None:
-        """Leave without an answer. Does nothing when the stay is over."""
-        if not self.is_over:
-            self.is_over = True
-            self._purgatory.remove(self)
-            if self._timer is not None:
-                self._timer.cancel()
+        """End the wait without a response. Does nothing if it has ended."""
+        if self.waiter is not None:
+            on_cancel = self.on_cancel
+            self._leave()
+            if on_cancel is not None:
+                on_cancel()
 
     def finish_now(self) -> None:
-        """Let the waiter leave and answer with what there is. Does nothing when the stay is over."""
-        if not self.is_over:
-            self.cancel()
-            self.waiter.finish()
+        """End the wait and let the waiter respond. Does nothing if it has ended."""
+        waiter = self.waiter
+        if waiter is not None:
+            self._leave()
+            waiter.finish()
 
-
-class Wakes(Generic[K]):
-    """Which keys were woken while somebody who takes several turns of the loop was not yet waiting for them."""
-
-    __slots__ = ("keys",)
-
-    def __init__(self) -> None:
-        self.keys: dict[K, None] = {}  # a dict as an ordered set
+    def _leave(self) -> None:
+        self._purgatory.remove(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        # The waiter usually refers back to this handle; a cycle would keep the request until a garbage collection.
+        self.waiter = None
+        self.on_cancel = None
+        self.keys = ()
 
 
 class Purgatory(Generic[K]):
     """All waiters of one kind, by the keys that they watch."""
 
-    __slots__ = ("_by_key", "_is_waking", "_notes", "_timers", "_woken")
+    __slots__ = ("_by_key", "_is_waking", "_timers", "_woken")
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
         self._by_key: dict[K, dict[Waiting[K], None]] = {}  # a dict as an ordered set: first come, first woken
-        self._notes: list[Wakes[K]] = []
         self._woken: deque[K] = deque()
         self._is_waking = False
 
     def __len__(self) -> int:
-        """How many waiters there are; counts a waiter once for each key."""
+        """Return the number of waiters, counting each once per key."""
         return sum(len(waitings) for waitings in self._by_key.values())
 
     def wait(self, waiter: Waiter[K], keys: Sequence[K], deadline: float) -> Waiting[K]:
@@ -91,9 +92,7 @@ class Purgatory(Generic[K]):
         return waiting
 
     def wake(self, key: K) -> None:
-        """Let every waiter of `key` look again. What an answer wakes in turn is woken after it, not within it."""
-        for wakes in self._notes:
-            wakes.keys[key] = None
+        """Check every waiter of `key`. Keys woken by a response are queued, not handled recursively."""
         if key not in self._by_key:
             return
         self._woken.append(key)
@@ -102,23 +101,13 @@ class Purgatory(Generic[K]):
         self._is_waking = True
         try:
             while self._woken:
-                self._ask_waiters(self._woken.popleft())
+                self._check_waiters(self._woken.popleft())
         finally:
             self._is_waking = False
 
-    def note_wakes(self) -> Wakes[K]:
-        """Note every key that is woken from now on, until `forget_wakes`."""
-        wakes: Wakes[K] = Wakes()
-        self._notes.append(wakes)
-        return wakes
-
-    def forget_wakes(self, wakes: Wakes[K]) -> None:
-        """Note no more."""
-        self._notes.remove(wakes)
-
-    def _ask_waiters(self, key: K) -> None:
+    def _check_waiters(self, key: K) -> None:
         for waiting in list(self._by_key.get(key, ())):
-            if not waiting.is_over and waiting.waiter.is_done(key):
+            if waiting.waiter is not None and waiting.waiter.is_done(key):
                 waiting.finish_now()
 
     def remove(self, waiting: Waiting[K]) -> None:

@@ -12,7 +12,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import is_legal_topic_name
 from ottla.dialects.kafka.authorized_operations import TOPIC_OPERATIONS
-from ottla.dialects.kafka.handlers.metadata import offline_replicas
+from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_topic_partitions import (
@@ -88,5 +88,5 @@ def _partition(partition: PartitionImage, broker: Broker) -> DescribeTopicPartit
         isr_nodes=list(partition.isr),
         eligible_leader_replicas=list(partition.eligible_leader_replicas),
         last_known_elr=list(partition.last_known_elr),
-        offline_replicas=offline_replicas(partition, broker),
+        offline_replicas=offline_replicas(partition, live_brokers(broker.image)),
     )
