@@ -171,7 +171,7 @@ class Run:
         except TimeoutError:
             connection.owed = [owed for owed in connection.owed if owed is not wanted]
             return "none"
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except (OSError, asyncio.IncompleteReadError):
             await self._drop(next((name for name, c in self.connections.items() if c is connection), ""))
             return "closed"
         return wanted.answer
@@ -231,14 +231,16 @@ async def await_coordinator(host: str, port: int, key_type: int) -> bool:
     return bool(answer["coordinators"][0]["errorCode"] == 0)
 
 
-async def replay_all(scenarios: list[Scenario], host: str, port: int, *, at_once: int = 64) -> list[Outcome]:
+async def replay_all(
+    scenarios: list[Scenario], host: str, port: int, *, at_once: int = 64, new_run=Run
+) -> list[Outcome]:
     """Replay many conversations side by side, then those that want the broker to themselves."""
     await Run(host, port).replay(Scenario("coordinators", "", "", [FIND_GROUP_COORDINATOR], True, False, False))
     gate = asyncio.Semaphore(at_once)
 
     async def replay_one(scenario: Scenario) -> Outcome:
         async with gate:
-            run = Run(host, port)
+            run = new_run(host, port)
             try:
                 difference = await run.replay(scenario)
             except (ConnectionError, OSError, ValueError, KeyError) as error:

@@ -41,16 +41,17 @@ class Scenario:
     auto_create_topics: bool
     exclusive: bool
     quirk: bool
+    connections: dict[str, Json] = field(default_factory=dict)
 
 
-def load_area(area: str) -> list[Scenario]:
+def load_area(area: str, directory: Path = GOLDEN) -> list[Scenario]:
     """Return all conversations of one area, in the order of their names."""
-    with gzip.open(GOLDEN / f"{area}.jsonl.gz", "rt", encoding="utf-8") as lines:
+    with gzip.open(directory / f"{area}.jsonl.gz", "rt", encoding="utf-8") as lines:
         return [_scenario(json.loads(line)) for line in lines]
 
 
-def areas() -> list[str]:
-    return sorted(path.name.removesuffix(".jsonl.gz") for path in GOLDEN.glob("*.jsonl.gz"))
+def areas(directory: Path = GOLDEN) -> list[str]:
+    return sorted(path.name.removesuffix(".jsonl.gz") for path in directory.glob("*.jsonl.gz"))
 
 
 def _scenario(raw: dict[str, Json]) -> Scenario:
@@ -62,6 +63,7 @@ def _scenario(raw: dict[str, Json]) -> Scenario:
         auto_create_topics=raw.get("needs", {}).get("auto_create", True),
         exclusive=raw.get("exclusive", False),
         quirk=raw.get("quirk", False),
+        connections=raw.get("connections", {}),
     )
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import re
 import tempfile
+from contextlib import asynccontextmanager
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
@@ -30,39 +31,49 @@ COORDINATORS = (0, 1, 2)
 
 
 @cache
-def outcomes() -> dict[str, list[Outcome]]:
+def outcomes(flush_policy: str) -> dict[str, list[Outcome]]:
     """Replay everything once, on one broker for each setting that scenarios need."""
     found: dict[str, list[Outcome]] = {area: [] for area in areas()}
     scenarios = [scenario for area in areas() for scenario in load_area(area)]
     for auto_create_topics in (True, False):
         wanted = [scenario for scenario in scenarios if scenario.auto_create_topics is auto_create_topics]
         with asyncio.Runner(loop_factory=MovedTimeLoop) as runner:
-            replayed = runner.run(_replay_on_new_broker(wanted, auto_create_topics=auto_create_topics))
+            replayed = runner.run(_replay_on_new_broker(wanted, flush_policy, auto_create_topics=auto_create_topics))
         for outcome in replayed:
             found[outcome.scenario.area].append(outcome)
     return found
 
 
-async def _replay_on_new_broker(scenarios: list[Scenario], *, auto_create_topics: bool) -> list[Outcome]:
+async def _replay_on_new_broker(
+    scenarios: list[Scenario], flush_policy: str, *, auto_create_topics: bool
+) -> list[Outcome]:
+    settings = {"auto.create.topics.enable": str(auto_create_topics).lower(), "ottla.flush.policy": flush_policy}
+    async with recorded_server(settings) as server:
+        return await replay_all(scenarios, "127.0.0.1", server.listeners[0].port)
+
+
+@asynccontextmanager
+async def recorded_server(overrides):
+    """Run a broker with the recorded settings on the current `MovedTimeLoop`."""
     with tempfile.TemporaryDirectory() as directory:
         settings = RECORDED_WITH | {
             "listeners": "PLAINTEXT://127.0.0.1:0,CONTROLLER://localhost:9093",
             "advertised.listeners": "PLAINTEXT://127.0.0.1:0",
-            "auto.create.topics.enable": str(auto_create_topics).lower(),
             "log.dirs": directory,
-            "ottla.flush.policy": "os",
+            **overrides,
         }
         loop = asyncio.get_running_loop()
         assert isinstance(loop, MovedTimeLoop)
         with patch("ottla.broker.runtime.loop.ThreadPoolExecutor", Threads):
             server = Server(BrokerConfig.from_properties(settings), clock=LoopClock(loop))
+        server._offload._kernel._is_unavailable = True  # the loop would move the time past fsyncs that it cannot see
         await server.start()
         loop.move_time()
         try:
             host, port = server.address.rsplit(":", 1)
             for key_type in COORDINATORS:
                 await await_coordinator(host, int(port), key_type)
-            return await replay_all(scenarios, host, int(port))
+            yield server
         finally:
             await server.stop()
 
@@ -78,16 +89,13 @@ def first_difference(outcome: Outcome) -> str:
     return text if len(text) <= 160 else text[:160] + "…"
 
 
-@pytest.mark.parametrize("area", areas())
-def test_conversations_hold_but_for_those_that_wait_for_a_feature(area: str) -> None:
+@pytest.mark.parametrize("flush_policy", ["os", "fsync"])
+def test_conversations_hold_but_for_those_that_wait_for_a_feature(flush_policy: str) -> None:
     deliberate = {line.split(": ", 1)[0] for line in listed("deliberate.txt")}
-    failed = {outcome.scenario.name for outcome in outcomes()[area] if outcome.difference is not None}
-    awaited = {line.split("/", 1)[1] for line in listed("not_yet.txt") if line.startswith(f"{area}/")}
-    details = {
-        outcome.scenario.name: outcome.difference
-        for outcome in outcomes()[area]
-        if outcome.difference is not None and outcome.scenario.name not in awaited | deliberate
-    }
+    rows = [outcome for area in outcomes(flush_policy).values() for outcome in area if outcome.difference is not None]
+    failed = {outcome.scenario.name for outcome in rows}
+    awaited = {line.split("/", 1)[1] for line in listed("not_yet.txt") if not line.startswith("lacks ")}
+    details = {one.scenario.name: one.difference for one in rows if one.scenario.name not in awaited | deliberate}
 
     assert not details, f"{len(details)} conversations differ: {details}"
     assert awaited - failed == set(), "these hold now and must leave not_yet.txt"
@@ -97,7 +105,7 @@ def test_deliberate_differences_are_as_listed() -> None:
     expected = dict(line.split(": ", 1) for line in listed("deliberate.txt"))
     actual = {
         outcome.scenario.name: first_difference(outcome)
-        for rows in outcomes().values()
+        for rows in outcomes("os").values()
         for outcome in rows
         if outcome.scenario.name in expected
     }
@@ -107,14 +115,14 @@ def test_deliberate_differences_are_as_listed() -> None:
 
 def test_what_is_not_served_is_as_listed() -> None:
     """Rows of ApiVersions answers (served keys, features) that Kafka has and we lack."""
-    lacking = {thing for rows in outcomes().values() for outcome in rows for thing in outcome.lacking}
+    lacking = {thing for rows in outcomes("os").values() for outcome in rows for thing in outcome.lacking}
 
     assert lacking == {line.removeprefix("lacks ") for line in listed("not_yet.txt") if line.startswith("lacks ")}
 
 
 def _print_lists() -> None:
     deliberate = {line.split(": ", 1)[0] for line in listed("deliberate.txt")}
-    rows = [outcome for area in outcomes().values() for outcome in area]
+    rows = [outcome for area in outcomes("os").values() for outcome in area]
     print("# not_yet.txt")
     for thing in sorted({thing for outcome in rows for thing in outcome.lacking}):
         print(f"lacks {thing}")

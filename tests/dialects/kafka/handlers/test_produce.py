@@ -7,10 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from ottla.broker.metadata.create_topics import NewTopic
+from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, TopicProduceData
 from ottla.records.batch import BATCH_LENGTH_AT, MAGIC_AT
 from ottla.records.compression import Codec
 from ottla.testing.cluster import running_broker
+from tests.dialects.kafka import test_session
+from tests.dialects.kafka.handlers.harness import Bench
+from tests.storage.harness import ManualOffload
 from tests.support.wire import ACKS_ALL, NONE, Peer, Room, batch, fetch_request, on_broker
 
 CORRUPT_MESSAGE = 2
@@ -152,3 +157,18 @@ async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: Roo
 
     assert codes == [INVALID_REQUIRED_ACKS, INVALID_RECORD, INVALID_RECORD]
     assert await room.read_all("t") == []
+
+
+@pytest.mark.parametrize("acks", [1, -1])
+def test_a_record_is_flushed_and_visible_before_it_is_acknowledged(tmp_path, acks):
+    disk = ManualOffload()
+    bench = Bench(tmp_path, disk)
+    bench.controller.create_topics([NewTopic(test_session.TOPIC, 1, 1)])
+    talk = test_session.Conversation(bench)
+
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, test_session.produce(acks=acks)))
+    assert talk.answers() == []
+
+    disk.run_all()
+    assert test_session.base_offsets(talk.answers()) == [0]
+    assert bench.broker.partition(test_session.TOPIC, 0).offsets().high_watermark == 1

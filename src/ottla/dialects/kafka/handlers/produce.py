@@ -7,8 +7,8 @@ a client sees:
 2. each partition: is it there, has its request one batch of the current format;
 3. acks; 4. internal topics; 5. what the log finds (`Broker.append`).
 
-With acks=0 there is no answer; an error ends the connection, which is how such a producer learns of it. With acks=1 the
-answer does not wait for the disk, with acks=all it does. A partition that is named twice counts once
+With acks=0 there is no answer; an error ends the connection, which is how such a producer learns of it. Both acks=1 and
+acks=all wait for the flush under `ottla.flush.policy=fsync`. A partition that is named twice counts once
 (`produce_repeats`).
 """
 
@@ -20,6 +20,7 @@ from typing import Final, cast
 
 from librt.strings import BytesWriter
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Topic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
@@ -41,6 +42,7 @@ from ottla.errors import (
     PolicyViolation,
     RecordListTooLarge,
     RecordValidationFailed,
+    TopicAuthorizationFailed,
     TransactionAbortable,
     TransactionalIdAuthorizationFailed,
     UnknownTopicId,
@@ -220,7 +222,7 @@ def handle_fast_path(reader: FrameReader, context: RequestContext, out: list[Par
     is for the general way, which also says what is wrong with a batch that was not taken.
     """
     asked = read_one_batch(reader)
-    if asked is None or (asked.acks != ACKS_LEADER and not context.broker.acknowledges_at_once):
+    if asked is None or not context.broker.acknowledges_at_once:
         return 0, True
     partition = _find_partition(asked, context)
     if partition is None:
@@ -239,6 +241,8 @@ def _find_partition(asked: OneBatch, context: RequestContext) -> Partition | Non
         name = asked.topic
         topic = None if name is None else context.broker.find_topic(name)
     if topic is None or topic.is_internal or not 0 <= asked.partition < len(topic.partitions):
+        return None
+    if context.authorizer is not None and not context.allows(Operation.WRITE, Resource.TOPIC, topic.name, log=False):
         return None
     partition = topic.partitions[asked.partition]
     # A batch that was given its time can't be looked at once more.
@@ -326,7 +330,7 @@ def _append(
         log_append_time_ms=ticket.log_append_time_ms,
         log_start_offset=ticket.log_start_offset,
     )
-    if acks == ACKS_ALL and not ticket.is_durable:
+    if acks != ACKS_NONE and not ticket.is_durable:
         undurable.append((row, ticket))
     return row
 
@@ -351,8 +355,10 @@ def _find_topic(topic: TopicProduceData, context: RequestContext) -> Topic:
         found = context.broker.find_topic_by_id(topic.topic_id)
         if found is None:
             raise UnknownTopicId
-        return found
-    found = context.broker.find_topic(topic.name)
+    else:
+        found = context.broker.find_topic(topic.name)
+    if not context.allows(Operation.WRITE, Resource.TOPIC, topic.name if found is None else found.name):
+        raise TopicAuthorizationFailed
     if found is None:
         raise UnknownTopicOrPartition
     return found
