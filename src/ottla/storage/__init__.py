@@ -1,1 +1,1 @@
-"""The log on disk, in Kafka's own files. Blocking code on a `FileSystem` that it is given; knows no event loop."""
+"""Partition logs in Kafka's on-disk format. All I/O goes through a `FileSystem`; nothing here awaits."""

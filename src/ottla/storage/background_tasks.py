@@ -1,8 +1,4 @@
-"""`Background`: work off the owner's loop that a stop has to wait for.
-
-Counts what is under way and what is to follow it, so that a manager closes its files after the last thread has let go
-of them. Decides nothing about order: each chore sees to it itself that it runs once at a time.
-"""
+"""Tracks work on threads, so that shutdown closes files only after it has finished."""
 
 from __future__ import annotations
 
@@ -13,7 +9,7 @@ from ottla.engine import Offload
 
 
 class Background:
-    """Work under way. All methods are called on the owner's loop."""
+    """Counts running tasks without ordering them. All methods are called on the event loop."""
 
     __slots__ = ("_offload", "_when_idle", "is_stopping", "running")
 
@@ -22,15 +18,15 @@ class Background:
         self._when_idle: list[Callable[[], None]] = []
         self.running = 0
         self.is_stopping = False
-        """Set by a stop: long chores end at their next step."""
+        """Set at shutdown. Long tasks stop at their next step."""
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        """Run `work` on a thread, then `done` on the loop with what it raised. `done` may submit again."""
+        """Run `work` on a thread, then `done` on the loop with its exception or None. `done` may submit more."""
         self.running += 1
         self._offload.submit(work, partial(self._finish, done))
 
     def when_idle(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once nothing is under way; at once when that is so already."""
+        """Call `callback` once no task is running, which may be immediately."""
         if self.running:
             self._when_idle.append(callback)
         else:

@@ -5,7 +5,7 @@ where. Everything else is one call on a `PartitionLog`.
 
 Life: `open` (locks), `find_logs`, `begin` (nothing is changed before), `recover` (checks logs that an unclean stop
 left), `start_housekeeping`, use, `prepare_close`, and when idle `close` (flushes, writes checkpoints, and the
-clean-shutdown files last). All calls come from the owner's loop, but for `recover`, during which no other call is made.
+clean-shutdown files last). All calls come from the event loop, but for `recover`, during which no other call is made.
 """
 
 from __future__ import annotations
@@ -477,7 +477,7 @@ class LogManager:
         return self.place(partition).directory
 
     def log(self, partition: TopicPartition) -> PartitionLog:
-        """Return the log of a partition, opened if need be. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
+        """Return the log of a partition, opening it if necessary. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         log = self._logs.get(partition)
         return self._open_log(partition, self.place(partition)) if log is None else log
 

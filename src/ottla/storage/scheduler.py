@@ -1,22 +1,15 @@
-"""`Chores`: what a log manager has done from time to time, and what each of it needs of the logs.
+"""Periodic log maintenance.
 
-Checkpoints, retention, compaction, silent producers, `flush.ms` and removal: `housekeeping` says when, `sweeper` and
-`cleaner` do the work, and here they find the logs, most of which nobody has opened. An untouched log costs a look at
-its directory, on a thread, once.
-
-`Housekeeper`: what a log manager has to do from time to time, all of it on one timer.
-
-| chore | how often |
+| Task | Interval |
 | --- | --- |
-| offset checkpoints, and before them a flush of rolled segments | `log.flush.offset.checkpoint.interval.ms` |
-| retention | `log.retention.check.interval.ms` |
-| producers that are silent for too long | `producer.id.expiration.check.interval.ms` |
-| compaction | `log.cleaner.backoff.ms` |
-| `flush.ms` | the shortest of any log; never where none has it |
-| removal of what lies in the trash | when its delay is over |
+| Flush of rolled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
+| Retention | `log.retention.check.interval.ms` |
+| Producer expiration | `producer.id.expiration.check.interval.ms` |
+| Compaction | `log.cleaner.backoff.ms` |
+| Time-based flush | The smallest `flush.ms` of any log, if set |
+| Deletion of obsolete files | When their delay expires |
 
-Decides when; each chore decides what, and does on threads what blocks. Without a housekeeper a manager works as well,
-only that nothing is ever tidied up.
+Blocking work runs on threads. Most logs are never opened: their directories are scanned instead.
 """
 
 from __future__ import annotations
@@ -42,7 +35,7 @@ from ottla.storage.logdir.directory import LogDirectory
 from ottla.storage.partitions.location import Place
 
 SHORTEST_MS: Final = 10
-"""No chore comes round faster, whatever the settings say."""
+"""The minimum interval of any task."""
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.cleaner import Cleaner
@@ -50,12 +43,12 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-FLUSH_CHORE: Final = "flush.ms"
-CLEANER_CHORE: Final = "compaction"
+FLUSH_TASK: Final = "flush.ms"
+CLEANER_TASK: Final = "compaction"
 
 
 class Chore:
-    """Something to be done again and again. `interval_ms` None: not for now."""
+    """A repeating task, suspended while `interval_ms` is None."""
 
     __slots__ = ("due", "interval_ms", "run")
 
@@ -65,7 +58,7 @@ class Chore:
         self.due: float | None = None
 
     def plan(self, now: float, within_ms: int | None = None) -> None:
-        """Fall due an interval from now, the first time within `within_ms`."""
+        """Schedule the next run one interval from now, or after `within_ms` if that is sooner."""
         if self.interval_ms is None:
             self.due = None
             return
@@ -74,9 +67,9 @@ class Chore:
 
 
 class Housekeeper:
-    """Runs chores when they are due. All methods run on the owner's loop."""
+    """Runs tasks when they are due. All methods run on the event loop."""
 
-    __slots__ = ("_chores", "_clock", "_is_running", "_next_removal", "_remove", "_timer", "_timers")
+    __slots__ = ("_tasks", "_clock", "_is_running", "_next_removal", "_remove", "_timer", "_timers")
 
     def __init__(
         self,
@@ -86,49 +79,48 @@ class Housekeeper:
         remove: Callable[[], None],
         next_removal: Callable[[], float | None],
     ) -> None:
-        """`next_removal` tells when (seconds, monotonic) `remove` has something to do."""
+        """`next_removal` returns the monotonic time at which `remove` should run next."""
         self._timers = timers
         self._clock = clock
         self._remove = remove
         self._next_removal = next_removal
-        self._chores: dict[str, Chore] = {}
+        self._tasks: dict[str, Chore] = {}
         self._timer: Timer | None = None
         self._is_running = False
 
     def add(self, name: str, run: Callable[[], None], interval_ms: int | None) -> None:
-        self._chores[name] = Chore(run, interval_ms)
+        self._tasks[name] = Chore(run, interval_ms)
 
     def start(self, settings: BrokerConfig) -> None:
-        """Begin; every chore comes within `log.initial.task.delay.ms` the first time."""
+        """Start scheduling. Every task first runs within `log.initial.task.delay.ms`."""
         self._is_running = True
         now = self._clock.monotonic()
-        for chore in self._chores.values():
-            chore.plan(now, settings.integer("log.initial.task.delay.ms"))
+        for task in self._tasks.values():
+            task.plan(now, settings.integer("log.initial.task.delay.ms"))
         self._arm()
 
     def stop(self) -> None:
-        """Wake up no more."""
         self._is_running = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def change_interval(self, name: str, interval_ms: int | None) -> None:
-        """Let a chore come round at another pace from now on."""
-        chore = self._chores[name]
-        if chore.interval_ms != interval_ms:
-            chore.interval_ms = interval_ms
+        """Change a task's interval, or suspend it with None."""
+        task = self._tasks[name]
+        if task.interval_ms != interval_ms:
+            task.interval_ms = interval_ms
             if self._is_running:
-                chore.plan(self._clock.monotonic())
+                task.plan(self._clock.monotonic())
                 self._arm()
 
     def note_trash(self) -> None:
-        """Look anew at when something has to be removed."""
+        """Recompute the deadline after files were queued for deletion."""
         if self._is_running:
             self._arm()
 
     def _arm(self) -> None:
-        deadlines = [chore.due for chore in self._chores.values() if chore.due is not None]
+        deadlines = [task.due for task in self._tasks.values() if task.due is not None]
         removal = self._next_removal()
         if removal is not None:
             deadlines.append(removal)
@@ -142,7 +134,7 @@ class Housekeeper:
     def _run_due(self) -> None:
         try:
             self._run(self._clock.monotonic())
-        finally:  # a chore that meets a fault, as one whose code no descriptor is left to read, comes round again
+        finally:  # a task that raises, for example on running out of descriptors, must run again
             if self._is_running:
                 self._arm()
 
@@ -150,31 +142,31 @@ class Housekeeper:
         removal = self._next_removal()
         if removal is not None and removal <= now:
             self._remove()
-        for chore in self._chores.values():
-            if chore.due is not None and chore.due <= now:
-                chore.plan(now)
-                chore.run()
+        for task in self._tasks.values():
+            if task.due is not None and task.due <= now:
+                task.plan(now)
+                task.run()
 
 
-class KeptLogs(Protocol):
-    """The manager, as its chores see it."""
+class MaintainedLogs(Protocol):
+    """The `LogManager` as maintenance sees it."""
 
     @property
     def directories(self) -> Sequence[LogDirectory]: ...
 
     @property
     def places(self) -> Mapping[TopicPartition, Place]:
-        """Where every partition lies."""
+        """The location of every partition."""
 
     @property
     def opened(self) -> Mapping[TopicPartition, PartitionLog]:
-        """The logs that somebody has opened."""
+        """The open logs."""
 
     def log(self, partition: TopicPartition) -> PartitionLog:
-        """Return the log, opened if need be. Raises `KafkaError`."""
+        """Return the log, opening it if necessary. Raises `KafkaError`."""
 
     def directory_of(self, partition: TopicPartition) -> LogDirectory:
-        """Return where a partition lies. Raises `KafkaError`."""
+        """Return a partition's log directory. Raises `KafkaError`."""
 
     def checkpoint_soon(self) -> None: ...
 
@@ -183,94 +175,94 @@ class KeptLogs(Protocol):
     def sweep_jafka_logs(self) -> None: ...
 
     def undecided_metadata(self) -> tuple[list[str], list[str]]:
-        """Return what has to be synced before the disk knows which topics there are. Raises `KafkaStorageError`."""
+        """Return the metadata files and directories that still need a sync. Raises `KafkaStorageError`."""
 
 
 class Chores:
-    """All methods run on the owner's loop."""
+    """Schedules the tasks and finds the logs for them. All methods run on the event loop."""
 
     __slots__ = (
         "_background",
         "_clean_offsets",
         "_cleaner",
         "_host",
-        "_housekeeper",
+        "_scheduler",
         "_logs",
         "_settings",
-        "_sweeper",
+        "_retention",
         "_timers",
         "_trash",
     )
 
-    def __init__(self, logs: KeptLogs, host: LogHost, background: Background, trash: Trash) -> None:
+    def __init__(self, logs: MaintainedLogs, host: LogHost, background: Background, trash: Trash) -> None:
         self._logs = logs
         self._host = host
         self._background = background
         self._trash = trash
-        self._sweeper: Sweeper | None = None
-        self._housekeeper: Housekeeper | None = None
+        self._retention: Sweeper | None = None
+        self._scheduler: Housekeeper | None = None
         self._cleaner: Cleaner | None = None
         self._clean_offsets: dict[TopicPartition, int] = {}
-        """Up to where each log is compacted; the cleaner's, once there is one."""
+        """Each log's first dirty offset. Owned by the cleaner once that exists."""
 
-    # ---- when
+    # ---- scheduling
 
     def start(self, timers: Timers, settings: BrokerConfig) -> None:
-        """Do from now on what has to be done from time to time, see `housekeeping`."""
+        """Start the periodic tasks."""
         logs = self._logs
         self._timers = timers
         self._settings = settings
-        keeper = Housekeeper(timers, self._host.clock, remove=self._empty_trash, next_removal=self._trash.next_deadline)
+        scheduler = Housekeeper(timers, self._host.clock, remove=self._delete_due_files, next_removal=self._trash.next_deadline)
         checkpoint_ms = settings.integer("log.flush.offset.checkpoint.interval.ms")
-        keeper.add("rolled segments", self._flush_rolled, checkpoint_ms)
-        keeper.add("checkpoints", logs.checkpoint_soon, checkpoint_ms)
-        keeper.add("retention", self._sweep, settings.integer("log.retention.check.interval.ms"))
-        keeper.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
-        keeper.add(FLUSH_CHORE, self._flush_due, self._shortest_flush_ms())
-        keeper.add(CLEANER_CHORE, self._clean, _cleaning_interval_ms(settings))
+        scheduler.add("rolled segments", self._flush_rolled, checkpoint_ms)
+        scheduler.add("checkpoints", logs.checkpoint_soon, checkpoint_ms)
+        scheduler.add("retention", self._apply_retention, settings.integer("log.retention.check.interval.ms"))
+        scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
+        scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
+        scheduler.add(CLEANER_TASK, self._clean, _cleaning_interval_ms(settings))
         self._clean_offsets = self._read_clean_offsets()
-        self._housekeeper = keeper
-        self._trash.on_add = keeper.note_trash
-        keeper.start(settings)
+        self._scheduler = scheduler
+        self._trash.on_add = scheduler.note_trash
+        scheduler.start(settings)
 
     def configure(self, settings: BrokerConfig) -> None:
-        """Use the cleaner's settings as they are now."""
+        """Apply changed cleaner settings."""
         self._settings = settings
         if self._cleaner is not None:
             self._cleaner.configure(settings)
-        if self._housekeeper is not None:
-            self._housekeeper.change_interval(CLEANER_CHORE, _cleaning_interval_ms(settings))
+        if self._scheduler is not None:
+            self._scheduler.change_interval(CLEANER_TASK, _cleaning_interval_ms(settings))
 
     def stop(self) -> None:
-        """Begin nothing more."""
-        if self._housekeeper is not None:
-            self._housekeeper.stop()
+        """Start no more tasks."""
+        if self._scheduler is not None:
+            self._scheduler.stop()
 
     def note_flush_ms(self) -> None:
-        """Take note that a log's `flush.ms` has changed."""
-        if self._housekeeper is not None:
-            self._housekeeper.change_interval(FLUSH_CHORE, self._shortest_flush_ms())
+        """Reschedule after a log's `flush.ms` changed."""
+        if self._scheduler is not None:
+            self._scheduler.change_interval(FLUSH_TASK, self._shortest_flush_ms())
 
     def note_new_flush_ms(self, flush_ms: int) -> None:
-        """Take note of a new log's `flush.ms`."""
-        if flush_ms < INT64_MAX and self._housekeeper is not None:
-            self._housekeeper.change_interval(FLUSH_CHORE, min(flush_ms, self._shortest_flush_ms() or INT64_MAX))
+        """Reschedule for a new log's `flush.ms`."""
+        if flush_ms < INT64_MAX and self._scheduler is not None:
+            self._scheduler.change_interval(FLUSH_TASK, min(flush_ms, self._shortest_flush_ms() or INT64_MAX))
 
     def forget(self, partition: TopicPartition) -> None:
-        """Take note that a partition is gone; another may come under its name."""
+        """Drop the state of a deleted partition, whose name may be reused."""
         if self._cleaner is not None:
             self._cleaner.forget(partition)
         else:
             self._clean_offsets.pop(partition, None)
 
-    # ---- what; rooms that are entered late, or never, are imported then
+    # ---- tasks; their modules are imported lazily to keep startup fast
 
-    def _sweep(self) -> None:
-        if self._sweeper is None:
+    def _apply_retention(self) -> None:
+        if self._retention is None:
             from ottla.storage.cleanup.retention import Sweeper
 
-            self._sweeper = Sweeper(self, self._host, self._background, self._trash)
-        self._sweeper.sweep()
+            self._retention = Sweeper(self, self._host, self._background, self._trash)
+        self._retention.sweep()
         self._logs.sweep_jafka_logs()
 
     def _clean(self) -> None:
@@ -295,26 +287,26 @@ class Chores:
         shortest_ms = min((place.config.flush_ms for place in self._logs.places.values()), default=INT64_MAX)
         return None if shortest_ms == INT64_MAX else shortest_ms
 
-    def _empty_trash(self) -> None:
-        """Remove what is due, once the disk knows that its topics are gone; where it never will, nothing goes."""
+    def _delete_due_files(self) -> None:
+        """Delete due files once the topic deletions are durable. Deletes nothing if the metadata log failed."""
         try:
             metadata_files, _ = self._logs.undecided_metadata()
         except KafkaStorageError:
             return
         work = partial(remove_all, self._host.filesystem, self._trash.take_due(), after=metadata_files)
-        self._background.submit(work, _note_kept)
+        self._background.submit(work, _log_delete_error)
 
-    # ---- of which logs
+    # ---- log access for retention and the cleaner
 
     def find_opened(self, partition: TopicPartition) -> PartitionLog | None:
         return self._logs.opened.get(partition)
 
     def log(self, partition: TopicPartition) -> PartitionLog:
-        """Return the log, opened if need be. Raises `KafkaError`."""
+        """Return the log, opening it if necessary. Raises `KafkaError`."""
         return self._logs.log(partition)
 
     def directory_of(self, partition: TopicPartition) -> LogDirectory:
-        """Return where a partition lies. Raises `KafkaError`."""
+        """Return a partition's log directory. Raises `KafkaError`."""
         return self._logs.directory_of(partition)
 
     def swept_logs(self) -> list[SweptLog]:
@@ -341,16 +333,16 @@ class Chores:
         ]
         unknown = [one for one in places if one[0] not in opened and not one[1].is_looked_at]
         if unknown:
-            self._background.submit(partial(self._look_for_old_segments, unknown), _note_unlooked)
+            self._background.submit(partial(self._scan_unopened, unknown), _log_scan_error)
         for partition, place in places:
             if place.has_old_segments and partition not in opened:
-                with suppress(KafkaStorageError):  # said where it is asked for
+                with suppress(KafkaStorageError):  # the manager logs it
                     self._logs.log(partition)
         logs = (opened.get(partition) for partition, _ in places)
         return [log for log in logs if log is not None and len(log.segments) > 1]
 
-    def _look_for_old_segments(self, unknown: list[tuple[TopicPartition, Place]]) -> None:
-        """Find out, on a thread, which logs that nobody has opened have something to compact."""
+    def _scan_unopened(self, unknown: list[tuple[TopicPartition, Place]]) -> None:
+        """On a thread, find the unopened logs that have inactive segments."""
         for partition, place in unknown:
             place.is_looked_at = True
             names = self._host.filesystem.list(place.directory.partition_path(partition))
@@ -361,8 +353,8 @@ class Chores:
         for directory in self._logs.directories:
             try:
                 found = directory.read_clean_offsets()
-            except CorruptCheckpoint as error:  # compacting again is never wrong
-                _log.warning("%s; its logs count as not compacted", error)
+            except CorruptCheckpoint as error:  # compacting again is always safe
+                _log.warning("%s; treating its logs as dirty", error)
                 continue
             for partition, offset in found.items():
                 place = self._logs.places.get(partition)
@@ -372,15 +364,15 @@ class Chores:
 
 
 def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:
-    """How often somebody looks for what is to be compacted; None where nothing is."""
+    """Return the cleaner's interval, or None if it is disabled."""
     return settings.integer("log.cleaner.backoff.ms") if settings.boolean("log.cleaner.enable") else None
 
 
-def _note_unlooked(error: BaseException | None) -> None:
+def _log_scan_error(error: BaseException | None) -> None:
     if error is not None:
-        _log.warning("a compacted log cannot be looked at: %s", error)
+        _log.warning("cannot scan a compacted log: %s", error)
 
 
-def _note_kept(error: BaseException | None) -> None:
+def _log_delete_error(error: BaseException | None) -> None:
     if error is not None:
-        _log.warning("files that are out of use cannot be removed before the next start: %s", error)
+        _log.warning("cannot delete obsolete files, retrying at the next startup: %s", error)

@@ -12,7 +12,7 @@ from ottla.storage.log.partition_log import PartitionLog
 
 
 def prepare_close(log: PartitionLog) -> None:
-    """Have what is not flushed yet flushed on a thread."""
+    """Write the indexes and schedule a final flush on a thread."""
     try:
         log.prepare_close()
     except OSError as error:
@@ -20,9 +20,9 @@ def prepare_close(log: PartitionLog) -> None:
 
 
 def flush_now(log: Flushable, synced: set[str]) -> bool:
-    """Flush a log on this thread; False when that failed or had failed before.
+    """Flush a log on this thread. Returns False if it fails or had failed.
 
-    `synced` are the directories that need no sync any more; those that got one are added.
+    Directories in `synced` are skipped, and newly synced ones are added.
     """
     if log.failure is None and log.has_unflushed:
         try:
@@ -40,7 +40,7 @@ def flush_now(log: Flushable, synced: set[str]) -> bool:
 
 
 def close_log(log: PartitionLog) -> bool:
-    """Close a log that is flushed; False when not all of it could be written."""
+    """Close a flushed log. Returns False if it fails or had failed."""
     try:
         log.close()
     except OSError as error:

@@ -1,11 +1,7 @@
-"""`LocalStateStore`: the local `engine.StateStore` for state that lies in ordinary topics.
+"""The local `engine.StateStore` for internal topics such as `__consumer_offsets` and `__transaction_state`.
 
-`__consumer_offsets`, `__transaction_state` and their like are partitions as any other: a decision's records become one
-batch, appended as the coordinator's own; loading is reading the log's segments from its start. What a topic's
-compaction has removed is gone by itself, so there are no snapshots. (`__cluster_metadata` has its own store:
-`metadata_log`.)
-
-State is loaded whole or not at all: of a log with damage in it, nobody knows which record was the last of its key.
+Each append is one batch, and loading reads the whole log. Compaction takes the place of snapshots. A corrupt log is not
+loaded at all, because the latest value of any key could be missing. `__cluster_metadata` has its own store in `kraft`.
 """
 
 from __future__ import annotations
@@ -35,31 +31,31 @@ class LocalStateStore:
     __slots__ = ("_clock", "_logs", "_offsets_codec")
 
     def __init__(self, logs: LogManager, clock: Clock, offsets_codec: Codec = Codec.NONE) -> None:
-        """`offsets_codec` is that of `__consumer_offsets`: `offsets.topic.compression.codec`."""
+        """`offsets_codec` is the value of `offsets.topic.compression.codec`."""
         self._logs = logs
         self._clock = clock
         self._offsets_codec = offsets_codec
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield the batches of a shard in offset order, see `engine.StateStore.load`. A log that is not there is empty.
+        """Yield a shard's batches in offset order. A missing log is empty.
 
-        Raises `KafkaStorageError`, also for a damaged batch, which could say anything; it names file and position.
+        Raises `KafkaStorageError`, with file and position for a corrupt batch.
         """
         partition = TopicPartition(shard.topic, shard.partition)
-        if not self._logs.contains(partition):  # the disk did not let us when it was due; the first append makes it
+        if not self._logs.contains(partition):  # its creation failed; the first append retries
             return
-        walk = _Walk()
+        reader = _SegmentReader()
         try:
             log = self._logs.log(partition)
             for segment in log.segments:
-                for batch in walk.batches(segment):
+                for batch in reader.batches(segment):
                     loaded = _state_batch(batch, log.log_start_offset)
                     if loaded is not None:
                         yield loaded
         except (KafkaError, OSError) as error:
             raise KafkaStorageError(
-                f"{partition} cannot be loaded: {walk.place}{error} (with the broker stopped, `ottla storage verify` "
-                "tells what `ottla storage repair` would cut off)"
+                f"{partition} cannot be loaded: {reader.place}{error} (with the broker stopped, `ottla storage verify` "
+                "shows what `ottla storage repair` would truncate)"
             ) from error
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
@@ -79,7 +75,7 @@ class LocalStateStore:
 
 
 class ReadOnlyStateStore:
-    """The same for whoever writes nothing: what is decided is replayed as ever, and forgotten at the end."""
+    """The state store of a read-only broker. Appends succeed but are not stored."""
 
     __slots__ = ("_offload", "_stored")
 
@@ -88,19 +84,18 @@ class ReadOnlyStateStore:
         self._offload = offload
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield what is stored. Raises as `LocalStateStore.load`."""
         return self._stored.load(shard)
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
-        """Return a ticket that is settled, of no place in the log."""
+        """Return a completed ticket without offsets."""
         return Ticket(self._offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=True)
 
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
         """There is nothing to store."""
 
 
-class _Walk:
-    """The way through segments, and how far it has come."""
+class _SegmentReader:
+    """Reads segments and tracks the position for error messages."""
 
     __slots__ = ("_path", "_position")
 
@@ -110,11 +105,11 @@ class _Walk:
 
     @property
     def place(self) -> str:
-        """Where the batch stands that was yielded last, or that cannot be; for the beginning of a sentence."""
+        """The current file and position, as a message prefix."""
         return f"{self._path}, byte {self._position}: " if self._path else ""
 
     def batches(self, segment: Segment) -> Iterator[RecordBatch | LegacyBatch]:
-        """Yield the batches of a segment. Raises `CorruptMessage` for bytes that are no whole batch, `OSError`."""
+        """Yield a segment's batches. Raises `CorruptMessage` for an incomplete one, `OSError`."""
         self._path, self._position = segment.file.path, 0
         piece_bytes = LOAD_BYTES
         while self._position < segment.size_bytes:
@@ -123,20 +118,20 @@ class _Walk:
             for batch in split_any(data):
                 yield batch
                 self._position += int(batch.size_in_bytes)
-            piece_bytes = LOAD_BYTES if self._position > begin else self._larger_than(data, segment)
+            piece_bytes = LOAD_BYTES if self._position > begin else self._full_batch_size(data, segment)
         if segment.has_torn_end:
-            raise CorruptMessage("no whole batch follows")
+            raise CorruptMessage("incomplete batch")
 
-    def _larger_than(self, data: bytes, segment: Segment) -> int:
-        """Return the size of a batch that begins here and was not read whole."""
+    def _full_batch_size(self, data: bytes, segment: Segment) -> int:
+        """Return the size of a batch that did not fit into `data`."""
         size_bytes = int.from_bytes(data[BATCH_LENGTH_AT:LOG_OVERHEAD_BYTES], "big") + LOG_OVERHEAD_BYTES
         if not len(data) < size_bytes <= segment.size_bytes - self._position:
-            raise CorruptMessage("no whole batch follows")
+            raise CorruptMessage("incomplete batch")
         return size_bytes
 
 
 def _state_batch(batch: RecordBatch | LegacyBatch, log_start_offset: int) -> StateBatch | None:
-    """Return a stored batch as state machines see it; None for one that says nothing. Raises `KafkaError`."""
+    """Convert a stored batch. Returns None if it has no records and no marker. Raises `KafkaError`."""
     if not batch.is_crc_valid():
         raise CorruptMessage(f"the batch that ends at offset {batch.last_offset} fails its checksum")
     producer_id = NO_PRODUCER_ID

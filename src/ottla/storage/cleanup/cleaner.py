@@ -1,14 +1,12 @@
-"""`Cleaner`: which compacted log is rewritten when, one at a time, in the background.
+"""The log cleaner: chooses compacted logs and compacts them in the background, one at a time.
 
-A log is worth it when its dirty part is more than `min.cleanable.dirty.ratio` of what could be compacted, when its
-oldest dirty record is older than `max.compaction.lag.ms`, or when tombstones have outlived their delete horizon; of
-several the dirtiest comes first. Never touched are the active segment, what lies at or above the last stable offset or
-the high watermark, and what is younger than `min.compaction.lag.ms`.
+A log is eligible when its dirty ratio exceeds `min.cleanable.dirty.ratio`, its oldest dirty record is older than
+`max.compaction.lag.ms`, or tombstones have passed their delete horizon. The dirtiest goes first. The active segment,
+records at or above the last stable offset or high watermark, and records younger than `min.compaction.lag.ms` are never
+touched.
 
-Bounds: `log.cleaner.dedupe.buffer.size` for memory, `log.cleaner.io.max.bytes.per.second` for what is read and written;
-between two pieces of work others get the thread. How far each log is clean stands in `cleaner-offset-checkpoint`.
-
-A log whose compaction fails is left alone until the next start, with one line that says why.
+`log.cleaner.dedupe.buffer.size` limits memory and `log.cleaner.io.max.bytes.per.second` limits I/O. Progress is stored
+in `cleaner-offset-checkpoint`. A log whose compaction fails is logged and skipped until restart.
 """
 
 from __future__ import annotations
@@ -35,13 +33,13 @@ from ottla.storage.logdir.directory import LogDirectory
 _log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 4 << 20
-"""How much is read before the thread is given back."""
+"""Bytes read before the thread is released for other work."""
 _NEVER_MS: Final = 2**63 - 1
 _RATE: Final = "log.cleaner.io.max.bytes.per.second"
 
 
 class CompactedLogs(Protocol):
-    """Where a cleaner finds its logs."""
+    """Gives the cleaner access to the logs."""
 
     def find_opened(self, partition: TopicPartition) -> PartitionLog | None: ...
 
@@ -58,11 +56,11 @@ class Candidate(NamedTuple):
     plan: CompactionPlan
     ratio: float
     is_due: bool
-    """True when it must be, however clean it is."""
+    """True if compaction is required regardless of the ratio."""
 
 
 class _Pass:
-    """What a pass over one log has done so far."""
+    """The progress of one compaction pass."""
 
     __slots__ = ("began", "compaction", "group", "is_over", "log", "partition", "size_before", "steps")
 
@@ -78,7 +76,7 @@ class _Pass:
 
 
 class Cleaner:
-    """Compacts logs. All methods run on the owner's loop."""
+    """Compacts logs. All methods run on the event loop."""
 
     __slots__ = (
         "_background",
@@ -103,7 +101,7 @@ class Cleaner:
         timers: Timers,
         clean_offsets: dict[TopicPartition, int],
     ) -> None:
-        """`clean_offsets` tell up to where each log was compacted before."""
+        """`clean_offsets` holds each log's first dirty offset."""
         self._logs = logs
         self._host = host
         self._background = background
@@ -111,7 +109,7 @@ class Cleaner:
         self._timers = timers
         self._clean_offsets = clean_offsets
         self._horizons: dict[TopicPartition, int] = {}
-        """When the next tombstones or markers of a log may go."""
+        """Each log's next delete horizon for tombstones or markers."""
         self._uncleanable: set[TopicPartition] = set()
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
@@ -126,13 +124,13 @@ class Cleaner:
     # ---- choosing
 
     def clean(self) -> None:
-        """Begin with the dirtiest log that is worth it; nothing happens while one is being compacted."""
+        """Start compacting the dirtiest eligible log, unless a pass is running."""
         if self.is_running or self._background.is_stopping:
             return
         candidates = [self.assess(log) for log in self._logs.compacted_logs() if self._is_free(log)]
-        worthy = [one for one in candidates if one is not None and self._is_worthy(one)]
-        if worthy:
-            self._begin(max(worthy, key=lambda one: one.ratio))
+        eligible = [one for one in candidates if one is not None and self._is_eligible(one)]
+        if eligible:
+            self._begin(max(eligible, key=lambda one: one.ratio))
 
     def _is_free(self, log: PartitionLog) -> bool:
         return (
@@ -142,13 +140,13 @@ class Cleaner:
             and log.partition not in self._uncleanable
         )
 
-    def _is_worthy(self, candidate: Candidate) -> bool:
+    def _is_eligible(self, candidate: Candidate) -> bool:
         minimum = candidate.log.config.min_cleanable_dirty_ratio
-        has_dirt = candidate.plan.end_offset > candidate.plan.first_dirty_offset
-        return candidate.is_due or (has_dirt and candidate.ratio > minimum)
+        is_dirty = candidate.plan.end_offset > candidate.plan.first_dirty_offset
+        return candidate.is_due or (is_dirty and candidate.ratio > minimum)
 
     def assess(self, log: PartitionLog) -> Candidate | None:
-        """Say how dirty a log is; None when nothing of it may be compacted now."""
+        """Compute a log's dirty ratio. Returns None if no segment is cleanable."""
         now_ms = self._host.clock.wall_ms()
         cleanable = list(_cleanable(log, now_ms))
         if not cleanable:
@@ -173,54 +171,54 @@ class Cleaner:
                 log, self._host.filesystem, candidate.plan, self._memory_bytes, self._host.clock.wall_ms()
             )
         except OSError as error:
-            self._give_up(log.partition, error)
+            self._mark_uncleanable(log.partition, error)
             return
         self.is_running = log.is_compacting = True
-        self._go_on(_Pass(log, compaction, self._host.clock.monotonic()))
+        self._continue(_Pass(log, compaction, self._host.clock.monotonic()))
 
-    def _go_on(self, current: _Pass) -> None:
-        self._background.submit(partial(_work, current), partial(self._note_work, current))
+    def _continue(self, current: _Pass) -> None:
+        self._background.submit(partial(_work, current), partial(self._on_work_done, current))
 
-    def _note_work(self, current: _Pass, error: BaseException | None) -> None:
-        if error is not None or not self._is_wanted(current):
+    def _on_work_done(self, current: _Pass, error: BaseException | None) -> None:
+        if error is not None or not self._should_continue(current):
             self._end(current, error)
         elif current.group is not None:
-            self._announce(current, current.group)
+            self._commit(current, current.group)
         elif current.is_over:
             self._end(current, None)
         else:
             self._after_pause(current)
 
-    def _is_wanted(self, current: _Pass) -> bool:
-        """False once the log is gone, failed, on its way elsewhere, or not to be compacted, or the broker stops."""
+    def _should_continue(self, current: _Pass) -> bool:
+        """False if the log was deleted, failed, is moving or is no longer compacted, or during shutdown."""
         log = self._logs.find_opened(current.partition)
         is_alive = log is current.log and log.failure is None and not self._background.is_stopping
         is_alive = is_alive and not current.log.is_moving
         return is_alive and current.log.config.is_compacted
 
     def _after_pause(self, current: _Pass) -> None:
-        """Go on as fast as the allowed rate lets it."""
+        """Continue when the I/O throttle allows."""
         done_bytes = current.compaction.bytes_read + current.compaction.bytes_written
         deadline = current.began + done_bytes / self._bytes_per_second
         if deadline <= self._host.clock.monotonic():
-            self._go_on(current)
+            self._continue(current)
         else:
             self._timers.call_at(deadline, partial(self._resume, current))
 
     def _resume(self, current: _Pass) -> None:
-        if self._is_wanted(current):
-            self._go_on(current)
+        if self._should_continue(current):
+            self._continue(current)
         else:
             self._end(current, None)
 
     # ---- the swap
 
-    def _announce(self, current: _Pass, group: CleanedGroup) -> None:
+    def _commit(self, current: _Pass, group: CleanedGroup) -> None:
         work = partial(announce_swap, self._host.filesystem, current.log.directory, group.segment.base_offset)
         self._background.submit(partial(current.log.names.change, work), partial(self._swap, current, group))
 
     def _swap(self, current: _Pass, group: CleanedGroup, error: BaseException | None) -> None:
-        """Let readers see the new segment; its file is held open while names change."""
+        """Publish the new segment to readers. Its file stays leased during the renames."""
         if error is not None or self._logs.find_opened(current.partition) is not current.log:
             self._end(current, error)
             return
@@ -232,14 +230,14 @@ class Cleaner:
         log.replace_segments(originals, [new])
         renamed: list[str] = []
         work = partial(self._rename, log.directory, group, renamed)
-        self._background.submit(partial(log.names.change, work), partial(self._note_swap, current, group, renamed))
+        self._background.submit(partial(log.names.change, work), partial(self._on_swapped, current, group, renamed))
 
     def _rename(self, directory: str, group: CleanedGroup, renamed: list[str]) -> None:
         base_offset = group.segment.base_offset
         renamed += put_originals_aside(self._host.filesystem, directory, group.replaced, base_offset)
         complete_swap(self._host.filesystem, directory, base_offset)
 
-    def _note_swap(self, current: _Pass, group: CleanedGroup, renamed: list[str], error: BaseException | None) -> None:
+    def _on_swapped(self, current: _Pass, group: CleanedGroup, renamed: list[str], error: BaseException | None) -> None:
         current.group = None
         self._trash.add(renamed, current.log.config.file_delete_delay_ms)
         group.segment.file.release()
@@ -250,29 +248,29 @@ class Cleaner:
             return
         group.segment.take_names()
         group.segment.unload_indexes()
-        self._note_work(current, None)
+        self._on_work_done(current, None)
 
-    # ---- the end
+    # ---- completion
 
     def _end(self, current: _Pass, error: BaseException | None) -> None:
         log, compaction = current.log, current.compaction
         compaction.release()
         log.is_compacting = False
         if error is None and current.is_over:
-            self._note_clean(current)
+            self._on_cleaned(current)
             return
         if error is not None and self._logs.find_opened(current.partition) is log:
-            self._give_up(current.partition, error)
+            self._mark_uncleanable(current.partition, error)
         leftover = [segment.base_offset for segment in log.segments]
         work = partial(withdraw, self._host.filesystem, log.directory, leftover)
-        self._background.submit(work, self._rest)
+        self._background.submit(work, self._set_idle)
 
-    def _note_clean(self, current: _Pass) -> None:
+    def _on_cleaned(self, current: _Pass) -> None:
         partition, compaction = current.partition, current.compaction
         self._clean_offsets[partition] = compaction.cleaned_up_to
         self._horizons[partition] = compaction.next_horizon_ms
         _log.info(
-            "%s: compacted up to %d, %d bytes are %d now, in %.1f s",
+            "%s: compacted up to offset %d, from %d to %d bytes, in %.1f s",
             partition,
             compaction.cleaned_up_to,
             current.size_before,
@@ -280,34 +278,34 @@ class Cleaner:
             self._host.clock.monotonic() - current.began,
         )
         directory = self._logs.directory_of(partition)
-        offsets = {one: offset for one, offset in self._clean_offsets.items() if self._lies_in(directory, one)}
-        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets), self._rest)
+        offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
+        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets), self._set_idle)
 
-    def _lies_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
+    def _is_stored_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
         try:
             return self._logs.directory_of(partition) is directory
         except KafkaError:  # deleted since
             return False
 
-    def _give_up(self, partition: TopicPartition, error: BaseException) -> None:
+    def _mark_uncleanable(self, partition: TopicPartition, error: BaseException) -> None:
         self._uncleanable.add(partition)
-        _log.error("%s is not compacted any more: %s", partition, error)
+        _log.error("%s is uncleanable until restart: %s", partition, error)
 
-    def _rest(self, error: BaseException | None) -> None:
+    def _set_idle(self, error: BaseException | None) -> None:
         self.is_running = False
         if error is not None:
-            _log.warning("the end of a compaction is not on disk: %s", error)
+            _log.warning("cannot checkpoint or clean up after compaction: %s", error)
         self.clean()
 
     def forget(self, partition: TopicPartition) -> None:
-        """Take note that a partition is gone; another may come under its name."""
+        """Drop the state of a deleted partition, whose name may be reused."""
         self._clean_offsets.pop(partition, None)
         self._horizons.pop(partition, None)
         self._uncleanable.discard(partition)
 
 
 def _work(current: _Pass) -> None:
-    """Run steps until a piece is done, or a group is ready, or the pass is over. On a thread."""
+    """On a thread, run steps until a chunk is read, a group is ready or the pass ends."""
     until = current.compaction.bytes_read + PIECE_BYTES
     while current.compaction.bytes_read < until:
         try:
@@ -342,4 +340,4 @@ def _is_overdue(segment: Segment, log: PartitionLog, now_ms: int) -> bool:
 
 
 def _storage_error(partition: TopicPartition, error: BaseException) -> KafkaStorageError:
-    return KafkaStorageError(f"{partition}: compacted segments could not take their places: {error}")
+    return KafkaStorageError(f"{partition}: cannot swap in the compacted segments: {error}")

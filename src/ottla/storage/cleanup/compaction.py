@@ -1,20 +1,8 @@
-"""`Compaction`: one pass over one log, from the segments that it has to those that take their place.
+"""One compaction pass over one log.
 
-Planned on the owner's loop from what the log knows, run in steps on a thread, which touches nothing of the log but
-leased files. First the keys of the dirty part are read into the offset map, as far as that has room; then segments are
-grouped so that each group makes one segment of ordinary size, and rewritten. What stays is `cleaned_records`'s
-decision, how the new files take their place is `swap`'s; who compacts when is `cleaner`'s.
-
-What of a log stays when it is compacted: the rules for records, batches and transactions.
-
-Pure decisions, Kafka's own:
-
-* A record stays when its key has no newer one in the part that was read into the offset map, or lies behind that part.
-* A record without a value stays until its batch's delete horizon, which `records.filter` sets at its first pass.
-* Records of aborted transactions go. A marker stays while there may be records of its transaction, and after that until
-  its own delete horizon (KIP-534).
-* The newest batch of each producer stays, if only as a header, since it says where the producer's sequence was.
-* Records without a key, which came while the topic was not compacted, go.
+The pass is planned on the event loop and runs in steps on a thread, which touches only leased files. It reads the dirty
+section's keys into the offset map until that is full, groups segments up to the segment size, and rewrites each group
+through `compaction_filter`. `swap` installs the result.
 """
 
 from __future__ import annotations
@@ -53,7 +41,7 @@ class LastRecord(NamedTuple):
 
 
 def last_records(producers: ProducerStates) -> dict[int, LastRecord]:
-    """Return the newest batch of every producer that a log knows."""
+    """Return the last batch of every active producer."""
     return {
         state.producer_id: LastRecord(state.batches[-1].last_offset if state.batches else None, state.producer_epoch)
         for state in producers
@@ -61,23 +49,23 @@ def last_records(producers: ProducerStates) -> dict[int, LastRecord]:
 
 
 class CleanedTransactions:
-    """The transactions that a pass over a log in the order of its offsets meets."""
+    """Tracks transactions while a log is scanned in offset order."""
 
     __slots__ = ("_aborted", "_committed", "_observed", "_upcoming", "index")
 
     def __init__(self, aborted: Iterable[AbortedTxn]) -> None:
-        """`aborted` are those that have records in the range of the pass; their markers may lie behind it."""
+        """`aborted` are the transactions with records in the scanned range; their markers may come after it."""
         self.index: TransactionIndex | None = None
-        """Takes the aborted transactions of which something is left."""
+        """Receives the aborted transactions whose markers are retained."""
         self._upcoming = deque(sorted(set(aborted), key=lambda txn: txn.first_offset))
         self._aborted: dict[int, AbortedTxn] = {}
-        """By producer id, those whose markers are still to come."""
+        """Aborted transactions whose marker has not been reached, by producer id."""
         self._observed: set[int] = set()
-        """Producers of these of which a batch was met."""
+        """The producers in `_aborted` for which a data batch was seen."""
         self._committed: set[int] = set()
 
     def meet_batch(self, batch: RecordBatch) -> bool:
-        """Note a data batch; True when its records belong to an aborted transaction."""
+        """Process a data batch. Returns True if it belongs to an aborted transaction."""
         self._begin_up_to(batch.last_offset)
         if not batch.is_transactional:
             return False
@@ -88,14 +76,14 @@ class CleanedTransactions:
         return False
 
     def meet_control_batch(self, batch: RecordBatch) -> bool:
-        """Note a control batch; True when nothing is left of the transaction that it ends."""
+        """Process a control batch. Returns True if no data of its transaction remains."""
         self._begin_up_to(batch.last_offset)
         try:
             marker = marker_of(batch)
         except InvalidRecord:
             return False
         if marker is None:
-            return True  # its record went in an earlier pass
+            return True  # an earlier pass removed its record
         producer_id = batch.producer_id
         if marker.type is not ControlType.ABORT:
             is_empty = producer_id not in self._committed
@@ -132,9 +120,9 @@ class CompactionFilter:
         self, offsets: OffsetMap, transactions: CleanedTransactions, producers: Mapping[int, LastRecord], now_ms: int
     ) -> None:
         self.keeps_legacy_tombstones = True
-        """Whether tombstones of magic 0 and 1, which have no horizon, stay in the segment that is being read."""
+        """Whether the current segment retains magic 0 and 1 tombstones, which have no delete horizon."""
         self.next_horizon_ms = _NEVER_MS
-        """The earliest horizon, not passed yet, among the batches that stay."""
+        """The earliest future delete horizon among retained batches."""
         self._offsets = offsets
         self._transactions = transactions
         self._last_records = producers
@@ -157,7 +145,7 @@ class CompactionFilter:
         return BatchRetention.DELETE if self._discards else BatchRetention.DELETE_EMPTY, is_empty
 
     def note_kept(self, batch: RecordBatch) -> None:
-        """Take note of a batch as it stays, with the horizon that it may have got."""
+        """Track the delete horizon of a retained batch."""
         horizon_ms = batch.delete_horizon_ms
         if horizon_ms is not None and self._now_ms <= horizon_ms < self.next_horizon_ms:
             self.next_horizon_ms = horizon_ms
@@ -207,7 +195,7 @@ class CleanedGroup(NamedTuple):
 
 
 class CompactionPlan(NamedTuple):
-    """What a pass is about: records in [first_dirty_offset, end_offset) are new since the last one."""
+    """The dirty range of a pass: [first_dirty_offset, end_offset)."""
 
     first_dirty_offset: int
     end_offset: int
@@ -235,7 +223,7 @@ class Compaction:
     def __init__(
         self, log: PartitionLog, filesystem: FileSystem, plan: CompactionPlan, memory_bytes: int, now_ms: int
     ) -> None:
-        """Lease what will be read. Raises `OSError`."""
+        """Lease the input segments. Raises `OSError`."""
         self._directory = log.directory
         self._config = log.config
         self._filesystem = filesystem
@@ -256,7 +244,7 @@ class Compaction:
             if segment.next_offset <= plan.end_offset and segment is not log.active
         ]
         self.offsets = OffsetMap(memory_bytes)
-        self.offsets.latest_offset = plan.first_dirty_offset - 1  # what lies before has met all newer keys
+        self.offsets.latest_offset = plan.first_dirty_offset - 1  # earlier records are already compacted
         self.cleaned_up_to = plan.first_dirty_offset
         self.next_horizon_ms = 2**63 - 1
         self.bytes_read = 0
@@ -267,9 +255,9 @@ class Compaction:
             source.segment_file.release()
 
     def steps(self) -> Iterator[CleanedGroup | None]:
-        """Do the work, yielding after each piece, with a group when it is ready to be swapped in.
+        """Run the pass. Yields None after each chunk, or a group that is ready to be swapped in.
 
-        Raises `OSError`, `KafkaStorageError` for a damaged batch.
+        Raises `OSError`, or `KafkaStorageError` for a corrupt batch.
         """
         yield from self._read_keys()
         self.cleaned_up_to = max(int(self.offsets.latest_offset) + 1, self._plan.first_dirty_offset)
@@ -284,7 +272,7 @@ class Compaction:
     # ---- reading keys
 
     def _read_keys(self) -> Iterator[None]:
-        """Fill the map from the dirty part, as far as it has room; at least one key goes in."""
+        """Fill the offset map from the dirty range. At least one key always fits."""
         start = self._plan.first_dirty_offset
         aborted = [txn for txn in self._aborted if txn.last_offset >= start]
         transactions = CleanedTransactions(aborted)
@@ -308,7 +296,7 @@ class Compaction:
         start: int,
         transactions: CleanedTransactions,
     ) -> bool:
-        """Put the keys of one batch into the map; False when it has no room for all of them."""
+        """Add a batch's keys to the map. Returns False if the map filled up."""
         is_data = True
         if isinstance(batch, RecordBatch):
             if batch.is_control:
@@ -330,7 +318,7 @@ class Compaction:
     # ---- rewriting
 
     def _groups(self, sources: Sequence[Source]) -> Iterator[list[Source]]:
-        """Put neighbours together that fit one segment, in bytes, index entries and offsets."""
+        """Group adjacent segments whose bytes, index entries and offsets fit into one."""
         group: list[Source] = []
         size_bytes = index_bytes = 0
         limit_bytes = self._config.internal_segment_bytes or self._config.segment_bytes
@@ -368,9 +356,9 @@ class Compaction:
         yield CleanedGroup(new, [source.base_offset for source in group])
 
     def _new_segment(self, base_offset: int) -> Segment:
-        """Make an empty segment in `.cleaned` files, in place of those that an earlier attempt left."""
+        """Create an empty `.cleaned` segment, replacing leftovers of an earlier attempt."""
         open_files = OpenFiles(self._filesystem, limit=2)
-        config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # which says when to roll, and nobody rolls here
+        config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # this segment never rolls
         new = Segment(self._filesystem, open_files, self._directory, base_offset, config, CLEANED_SUFFIX)
         for path in new.paths():
             self._filesystem.remove(path + CLEANED_SUFFIX)
@@ -388,7 +376,7 @@ class Compaction:
                 retention.note_kept(batch)
 
     def _finish(self, new: Segment, next_offset: int) -> None:
-        """Bring a new segment to disk."""
+        """Write the indexes and sync the new segment."""
         file = new.file.get()
         new.become_inactive()
         file.sync()
@@ -398,7 +386,7 @@ class Compaction:
         new.next_offset = next_offset
 
     def _chunks(self, source: Source) -> Iterator[bytes]:
-        """Yield the batches of a segment, each checked, in pieces that may end with the beginning of another one.
+        """Yield a segment in validated chunks, each of which may end in a partial batch.
 
         Raises `KafkaStorageError`.
         """
@@ -411,7 +399,7 @@ class Compaction:
                 data = source.file.pread(size_bytes, position)
                 end = valid_bytes(data)
             if not end:
-                raise KafkaStorageError(f"{source.segment_file.path} is damaged at position {position}")
+                raise KafkaStorageError(f"{source.segment_file.path} is corrupt at position {position}")
             self._check(data, source, position)
             position += end
             self.bytes_read += end
@@ -419,9 +407,9 @@ class Compaction:
 
     def _check(self, data: bytes, source: Source, position: int) -> None:
         for batch in split_any(data):
-            is_in_place = source.base_offset <= batch.last_offset < source.next_offset
-            if not is_in_place or not batch.is_crc_valid():
+            is_in_range = source.base_offset <= batch.last_offset < source.next_offset
+            if not is_in_range or not batch.is_crc_valid():
                 raise KafkaStorageError(
-                    f"{source.segment_file.path}: the batch of offset {batch.base_offset}, behind position {position}, "
-                    "is damaged"
+                    f"{source.segment_file.path}: the batch at offset {batch.base_offset}, after position {position}, "
+                    "is corrupt"
                 )

@@ -1,11 +1,10 @@
-"""`OffsetMap`: the newest offset of each key in the part of a log that is to be compacted, within a bound of memory.
+"""The cleaner's memory-bounded map from keys to their latest offsets.
 
-A table with open addressing, 24 bytes a place, as Kafka's: 128 bits that stand for the key, and its offset. It grows
-with the keys, so that a short log needs little, and never beyond the bound, with the old table that is there until the
-keys have moved.
+Like Kafka's, it uses open addressing with 24-byte slots: a 128-bit key hash and the offset. It grows on demand, and the
+old and new table together stay within the limit.
 
-The bits are Python's own hash, whose secret differs from process to process, so that nobody can make keys that meet,
-and XXH3, with which keys that meet by chance are as rare as with Kafka's MD5.
+The hash combines Python's `hash`, whose per-process secret prevents crafted collisions, with XXH3, which makes
+accidental ones as rare as with Kafka's MD5.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from xxhash import xxh3_64_digest
 from ottla.model import NO_OFFSET
 
 ENTRY_BYTES: Final = 24
-"""A place in the table: three numbers of 64 bits."""
+"""One slot: three 64-bit integers."""
 _NUMBERS: Final = 3
 _SMALL: Final = 1024
 _GROWTH: Final = 4
-"""With small steps the table before the last one would be a large part of the bound."""
+"""With a smaller factor, the previous table would take a large share of the limit."""
 _POSITIVE: Final = 2**63 - 1
 _FREE: Final[i64] = NO_OFFSET
 
@@ -38,7 +37,7 @@ class OffsetMap:
         self.latest_offset: i64 = NO_OFFSET
         largest = max(memory_bytes * _GROWTH // (_GROWTH + 1) // ENTRY_BYTES, 2)
         self._sizes = [largest]
-        """How many places the next tables have, the largest one first."""
+        """Slot counts of the future tables, largest first."""
         while self._sizes[-1] > _SMALL:
             self._sizes.append(self._sizes[-1] // _GROWTH)
         self._count: i64 = 0
@@ -51,25 +50,25 @@ class OffsetMap:
 
     @property
     def is_full(self) -> bool:
-        """True when the memory is used up; the first key goes in, however little there is."""
+        """True when the memory limit is reached. One key always fits."""
         return self._count >= self._limit and not self._sizes
 
     def put(self, key: bytes, offset: i64) -> None:
-        """Note an offset of a key, in place of the one that it had. Only while the map is not full."""
+        """Set a key's offset. The map must not be full."""
         if self._count >= self._limit:
             self._grow()
         table = self._table
         first: i64 = hash(key)
         second = read_i64_be(xxh3_64_digest(key), 0)
-        place = _find(table, self._size, first, second)
-        if table[place + 2] == _FREE:
+        slot = _find(table, self._size, first, second)
+        if table[slot + 2] == _FREE:
             self._count += 1
-            table[place] = first
-            table[place + 1] = second
-        table[place + 2] = offset
+            table[slot] = first
+            table[slot + 1] = second
+        table[slot + 2] = offset
 
     def reach(self, offset: i64) -> None:
-        """Take note that the log has been read up to an offset, if it had not been."""
+        """Advance `latest_offset` to at least `offset`."""
         if offset > self.latest_offset:
             self.latest_offset = offset
 
@@ -80,42 +79,42 @@ class OffsetMap:
         return table[_find(table, self._size, first, read_i64_be(xxh3_64_digest(key), 0)) + 2]
 
     def _grow(self) -> None:
-        """Move into the next larger table."""
+        """Rehash into the next larger table."""
         assert self._sizes, "the map is full"
         old, end = self._table, self._size * _NUMBERS
         size: i64 = self._sizes.pop()
         table = _new_table(size)
-        place: i64 = 0
-        while place < end:
-            if old[place + 2] != _FREE:
-                found = _find(table, size, old[place], old[place + 1])
-                table[found] = old[place]
-                table[found + 1] = old[place + 1]
-                table[found + 2] = old[place + 2]
-            place += _NUMBERS
+        slot: i64 = 0
+        while slot < end:
+            if old[slot + 2] != _FREE:
+                found = _find(table, size, old[slot], old[slot + 1])
+                table[found] = old[slot]
+                table[found + 1] = old[slot + 1]
+                table[found + 2] = old[slot + 2]
+            slot += _NUMBERS
         self._table, self._size, self._limit = table, size, _limit(size)
 
 
 def _limit(size: i64) -> i64:
-    """How many keys a table of so many places takes: with more of them the search for one gets long."""
+    """Return the key capacity of a table, at a load factor that keeps probes short."""
     return max(size * 3 // 4, 1)
 
 
 def _new_table(size: i64) -> vec[i64]:
     table = vec[i64](capacity=size * _NUMBERS)
-    place: i64 = 0
-    while place < size * _NUMBERS:
+    slot: i64 = 0
+    while slot < size * _NUMBERS:
         table = append(table, _FREE)
-        place += 1
+        slot += 1
     return table
 
 
 def _find(table: vec[i64], size: i64, first: i64, second: i64) -> i64:
-    """Return where a key stands, or the free place that it would get."""
+    """Return the index of the key's slot, or of the free slot that it would take."""
     end = size * _NUMBERS
-    place: i64 = (first & _POSITIVE) % size * _NUMBERS
-    while table[place + 2] != _FREE and (table[place] != first or table[place + 1] != second):
-        place += _NUMBERS
-        if place == end:
-            place = 0
-    return place
+    slot: i64 = (first & _POSITIVE) % size * _NUMBERS
+    while table[slot + 2] != _FREE and (table[slot] != first or table[slot + 1] != second):
+        slot += _NUMBERS
+        if slot == end:
+            slot = 0
+    return slot

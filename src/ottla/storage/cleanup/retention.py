@@ -1,25 +1,19 @@
-"""Which of a log's oldest segments may go: a decision without side effects.
+"""Retention: deletes the oldest segments by log start offset, size and age.
 
-Three rules, applied one after the other from the oldest segment on, so that one pass reaches a fixed point (Kafka's
-order since KAFKA-12177):
+`find_expired` applies three rules in Kafka's order (KAFKA-12177), so that one pass reaches a fixed point:
 
-1. What lies wholly below the log start offset goes, under every `cleanup.policy`.
-2. With `delete` in the policy: while the log without its oldest segment is still at least `retention.bytes` large.
-3. With `delete` in the policy: what is older than `retention.ms`, strictly.
+1. Segments entirely below the log start offset, under any `cleanup.policy`.
+2. With `delete`: the oldest segment, while the rest still totals at least `retention.bytes`.
+3. With `delete`: segments strictly older than `retention.ms`.
 
-Nothing at or above the high watermark goes. The newest segment may go as well; its log then begins a new one at its
-end, so that the end offset never falls.
+Nothing at or above the high watermark is deleted. If the active segment expires, the log rolls first.
 
-A segment is as old as its newest record says. Where that lies in the future, or no record has a time (0 counts as none:
-so does a damaged index speak), it is as old as its file: one wrong clock must not pin the disk (KAFKA-6482). Times that
-are too early cannot be told from right ones; `message.timestamp.before.max.ms` keeps them out.
+A segment's age comes from its largest timestamp. If that is in the future or missing (including 0, as in a corrupt
+index), the file's modification time is used, so that one wrong clock cannot fill the disk (KAFKA-6482). Timestamps that
+are too old are undetectable here; `message.timestamp.before.max.ms` rejects them.
 
-`Sweeper`: applies retention to every log, opened or not, a few at a time.
-
-The decision is `retention`'s. What it needs of cold segments (newest timestamp, time of the file) is read on a thread;
-logs that nobody has touched since the start are looked at there too, and opened only when something has to go. Segments
-that go are taken out of their log on the loop, get a name that ends in `.deleted` on a thread, and lie in the trash for
-`file.delete.delay.ms`.
+`RetentionManager` scans directories on a thread and opens a log only if something expired. It removes segments from the
+log on the event loop, renames them to `.deleted` on a thread, and deletes them after `file.delete.delay.ms`.
 """
 
 from __future__ import annotations
@@ -54,7 +48,7 @@ _TIME_ENTRY: Final = struct.Struct(">qi")
 
 
 class SegmentInfo(NamedTuple):
-    """What retention knows of a segment. `end_offset` is one past its last; times in ms since 1970."""
+    """A segment as retention sees it. `end_offset` is exclusive; times are in epoch milliseconds."""
 
     end_offset: int
     size_bytes: int
@@ -63,7 +57,7 @@ class SegmentInfo(NamedTuple):
 
 
 class Expired(NamedTuple):
-    """How many of the oldest segments go, and by which rule the last of them does ("" when none)."""
+    """The number of expired segments and the rule that expired the last one, if any."""
 
     segments: int
     reason: str
@@ -74,7 +68,7 @@ def is_timestamp_in_future(segment: SegmentInfo, now_ms: int) -> bool:
 
 
 def age_ms(segment: SegmentInfo, now_ms: int) -> int:
-    """Return how old a segment counts; below zero for a file from the future, which then stays."""
+    """Return a segment's age. It is negative for a file modified in the future, which is retained."""
     timestamp_ms = segment.max_timestamp_ms
     if timestamp_ms <= 0 or is_timestamp_in_future(segment, now_ms):
         timestamp_ms = segment.modified_ms
@@ -84,7 +78,7 @@ def age_ms(segment: SegmentInfo, now_ms: int) -> int:
 def find_expired(
     segments: Sequence[SegmentInfo], config: LogConfig, *, log_start_offset: int, high_watermark: int, now_ms: int
 ) -> Expired:
-    """Decide for the segments of one log, oldest first."""
+    """Return how many of a log's segments, oldest first, have expired."""
     count, reason = 0, ""
     while count < len(segments) - 1 and segments[count].end_offset <= log_start_offset:
         count, reason = count + 1, "log start offset"
@@ -104,7 +98,7 @@ def find_expired(
 
 
 def _count_old(segments: Sequence[SegmentInfo], retention_ms: int, now_ms: int) -> int:
-    """Return how many at the front are too old; those that compaction has emptied go with what follows them."""
+    """Count the leading segments that are too old. Empty ones expire with their successor."""
     count = 0
     for index, segment in enumerate(segments):
         if segment.size_bytes and age_ms(segment, now_ms) <= retention_ms:
@@ -115,7 +109,7 @@ def _count_old(segments: Sequence[SegmentInfo], retention_ms: int, now_ms: int) 
 
 
 def _count_deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> int:
-    """Return how many consumers have been able to see in full. An empty newest segment is not worth replacing."""
+    """Count the segments below the high watermark, excluding an empty active segment."""
     for index, segment in enumerate(segments):
         is_newest = index == len(segments) - 1
         if segment.end_offset > high_watermark or (is_newest and not segment.size_bytes):
@@ -124,7 +118,7 @@ def _count_deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> in
 
 
 class SweptLog(NamedTuple):
-    """One log as a sweep sees it. `log` is None while nobody has opened it."""
+    """A log to check for retention. `log` is None if it is not open."""
 
     partition: TopicPartition
     directory: str
@@ -134,27 +128,27 @@ class SweptLog(NamedTuple):
 
 
 class SweptLogs(Protocol):
-    """Where a sweep finds its logs."""
+    """Gives retention access to the logs."""
 
     def swept_logs(self) -> list[SweptLog]: ...
 
     def find_opened(self, partition: TopicPartition) -> PartitionLog | None:
-        """Return the log as it is opened now, None when it is not, or gone."""
+        """Return the log if it is open."""
 
     def log(self, partition: TopicPartition) -> PartitionLog:
-        """Return the log, opened if need be. Raises `KafkaError`."""
+        """Return the log, opening it if necessary. Raises `KafkaError`."""
 
 
-class _Look(NamedTuple):
-    """What a thread found: facts of the segments that are on disk, oldest first, with their base offsets."""
+class _Scan(NamedTuple):
+    """The segments found on disk, oldest first, with their base offsets."""
 
-    swept: SweptLog
+    target: SweptLog
     bases: list[int]
-    facts: list[SegmentInfo]
+    infos: list[SegmentInfo]
 
 
 class Sweeper:
-    """Retention over all logs. One sweep at a time; all methods run on the loop."""
+    """Applies retention to all logs, one pass at a time. Called on the event loop."""
 
     __slots__ = ("_background", "_host", "_logs", "_queue", "_trash", "_warned", "is_running")
 
@@ -165,14 +159,14 @@ class Sweeper:
         self._trash = trash
         self._queue: deque[SweptLog] = deque()
         self._warned: set[str] = set()
-        """Segments about whose future timestamps was spoken."""
+        """Segments whose future timestamps were already logged."""
         self.is_running = False
 
     def sweep(self) -> None:
-        """Begin a sweep; nothing happens while the last one still runs."""
+        """Start a retention pass, unless one is running."""
         if self.is_running:
             return
-        self._queue.extend(swept for swept in self._logs.swept_logs() if _may_expire(swept))
+        self._queue.extend(target for target in self._logs.swept_logs() if _may_expire(target))
         self._next()
 
     def _next(self) -> None:
@@ -181,47 +175,47 @@ class Sweeper:
             self._queue.clear()
             return
         batch = [self._queue.popleft() for _ in range(min(_LOGS_AT_ONCE, len(self._queue)))]
-        looks: list[_Look] = []
-        self._background.submit(partial(self._look, batch, looks), partial(self._apply_all, looks))
+        scans: list[_Scan] = []
+        self._background.submit(partial(self._scan, batch, scans), partial(self._apply_all, scans))
 
-    def _look(self, batch: Iterable[SweptLog], looks: list[_Look]) -> None:
-        """Read what there is to know, on a thread. A log that goes away, or has no segment yet, is passed over."""
-        for swept in batch:
+    def _scan(self, batch: Iterable[SweptLog], scans: list[_Scan]) -> None:
+        """Scan directories on a thread, skipping logs that were deleted or have no segment yet."""
+        for target in batch:
             try:
-                looks.append(look_at(self._host.filesystem, swept))
+                scans.append(scan_segments(self._host.filesystem, target))
             except FileNotFoundError:
                 continue
             except OSError as error:
-                if self._host.filesystem.exists(swept.directory):
-                    _log.warning("retention cannot look at %s: %s", swept.directory, error)
+                if self._host.filesystem.exists(target.directory):
+                    _log.warning("retention cannot scan %s: %s", target.directory, error)
 
-    def _apply_all(self, looks: Sequence[_Look], error: BaseException | None) -> None:
-        for look in looks:
+    def _apply_all(self, scans: Sequence[_Scan], error: BaseException | None) -> None:
+        for scan in scans:
             try:
-                self._apply(look)
+                self._apply(scan)
             except (KafkaError, OSError) as failure:
-                _log.warning("retention cannot be applied to %s: %s", look.swept.partition, failure)
+                _log.warning("retention cannot be applied to %s: %s", scan.target.partition, failure)
         if error is not None:
-            _log.error("retention ended early: %s", error)
+            _log.error("retention pass failed: %s", error)
         self._next()
 
-    def _apply(self, look: _Look) -> None:
-        partition = look.swept.partition
+    def _apply(self, scan: _Scan) -> None:
+        partition = scan.target.partition
         log = self._logs.find_opened(partition)
         if log is None:
-            is_gone = look.swept.log is not None
-            if is_gone or not self._decide(look.swept, look.facts, look.facts[-1].end_offset).segments:
+            is_deleted = scan.target.log is not None
+            if is_deleted or not self._decide(scan.target, scan.infos, scan.infos[-1].end_offset).segments:
                 return
             log = self._logs.log(partition)
-        is_another = look.swept.log not in (None, log)
-        if is_another or log.is_compacting or log.failure is not None:
+        is_recreated = scan.target.log not in (None, log)
+        if is_recreated or log.is_compacting or log.failure is not None:
             return
-        known = dict(zip(look.bases, look.facts, strict=True))
+        known = dict(zip(scan.bases, scan.infos, strict=True))
         now_ms = self._host.clock.wall_ms()
-        facts = [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
-        self._warn_of_future(log, facts)
+        infos = [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
+        self._warn_of_future(log, infos)
         expired = find_expired(
-            facts,
+            infos,
             log.config,
             log_start_offset=log.log_start_offset,
             high_watermark=log.high_watermark,
@@ -230,27 +224,27 @@ class Sweeper:
         if expired.segments:
             self._remove(log, expired)
 
-    def _decide(self, swept: SweptLog, facts: Sequence[SegmentInfo], end: int) -> Expired:
+    def _decide(self, target: SweptLog, infos: Sequence[SegmentInfo], end: int) -> Expired:
         now_ms = self._host.clock.wall_ms()
-        start = swept.log_start_offset
-        return find_expired(facts, swept.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
+        start = target.log_start_offset
+        return find_expired(infos, target.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
 
-    def _warn_of_future(self, log: PartitionLog, facts: Sequence[SegmentInfo]) -> None:
-        """Say once per segment that its records' times cannot be what retention goes by."""
-        for segment, fact in zip(log.segments, facts, strict=True):
-            if is_timestamp_in_future(fact, self._host.clock.wall_ms()) and segment.path not in self._warned:
+    def _warn_of_future(self, log: PartitionLog, infos: Sequence[SegmentInfo]) -> None:
+        """Warn once per segment about timestamps in the future."""
+        for segment, info in zip(log.segments, infos, strict=True):
+            if is_timestamp_in_future(info, self._host.clock.wall_ms()) and segment.path not in self._warned:
                 self._warned.add(segment.path)
                 _log.warning(
-                    "%s%s has records from the future (%d ms); retention goes by the time of its file",
+                    "%s%s has records from the future (%d ms); retention uses the file's modification time",
                     segment.path,
                     LOG_SUFFIX,
-                    fact.max_timestamp_ms,
+                    info.max_timestamp_ms,
                 )
 
     def _remove(self, log: PartitionLog, expired: Expired) -> None:
         taken = log.take_oldest(expired.segments)
         _log.info(
-            "%s: %d segments of %d bytes go by %s; the log starts at %d",
+            "%s: deleting %d segments (%d bytes) due to %s; the log start offset is now %d",
             log.partition,
             len(taken),
             sum(segment.size_bytes for segment in taken),
@@ -258,10 +252,10 @@ class Sweeper:
             log.log_start_offset,
         )
         self._warned.difference_update(segment.path for segment in taken)
-        self._throw_away(log, taken)
+        self._delete_files(log, taken)
 
-    def _throw_away(self, log: PartitionLog, segments: Sequence[Segment]) -> None:
-        """Rename the files of segments that the log has no more, and have them removed after a delay."""
+    def _delete_files(self, log: PartitionLog, segments: Sequence[Segment]) -> None:
+        """Rename the files of removed segments and schedule their deletion."""
         renamed: list[str] = []
         paths = [path for segment in segments for path in segment.all_paths()]
 
@@ -275,7 +269,7 @@ class Sweeper:
 
 
 def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str]) -> None:
-    """Give files the ending `.deleted`, in order; `renamed` gets those that there were. Raises `OSError`."""
+    """Rename existing files to `.deleted` in order, adding the new paths to `renamed`. Raises `OSError`."""
     for path in paths:
         try:
             filesystem.rename(path, path + DELETED_SUFFIX)
@@ -284,25 +278,25 @@ def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str
         renamed.append(path + DELETED_SUFFIX)
 
 
-def look_at(filesystem: FileSystem, swept: SweptLog) -> _Look:
-    """Read the facts of a log's segments from its directory. Raises `OSError`, also where it has none (yet)."""
-    names = filesystem.list(swept.directory)
+def scan_segments(filesystem: FileSystem, target: SweptLog) -> _Scan:
+    """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment."""
+    names = filesystem.list(target.directory)
     stems = (name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX))
     bases = sorted(int(stem) for stem in stems if stem.isdecimal())
     if not bases:
-        raise FileNotFoundError(f"{swept.directory} has no segments")
-    facts: list[SegmentInfo] = []
+        raise FileNotFoundError(f"{target.directory} has no segments")
+    infos: list[SegmentInfo] = []
     for base_offset, following in zip(bases, [*bases[1:], None], strict=True):
-        path = f"{swept.directory}/{format_offset(base_offset)}"
+        path = f"{target.directory}/{format_offset(base_offset)}"
         size_bytes = filesystem.size(path + LOG_SUFFIX)
         end_offset = base_offset + bool(size_bytes) if following is None else following
         newest_ms = _newest_timestamp(filesystem, path + TIME_INDEX_SUFFIX)
-        facts.append(SegmentInfo(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
-    return _Look(swept, bases, facts)
+        infos.append(SegmentInfo(end_offset, size_bytes, newest_ms, filesystem.modified_ms(path + LOG_SUFFIX)))
+    return _Scan(target, bases, infos)
 
 
 def _newest_timestamp(filesystem: FileSystem, path: str) -> int:
-    """Return the timestamp of a time index's last entry; none where that cannot be told."""
+    """Return the last timestamp in a time index, or `NO_TIMESTAMP_MS` if it is unusable."""
     try:
         file = filesystem.open(path)
     except FileNotFoundError:
@@ -318,8 +312,8 @@ def _newest_timestamp(filesystem: FileSystem, path: str) -> int:
     return timestamp_ms
 
 
-def _may_expire(swept: SweptLog) -> bool:
-    log, config = swept.log, swept.config
+def _may_expire(target: SweptLog) -> bool:
+    log, config = target.log, target.config
     if log is not None and log.log_start_offset > log.segments[0].base_offset:
         return True
     if log is not None and len(log.segments) == 1 and not log.active.size_bytes:
@@ -328,7 +322,7 @@ def _may_expire(swept: SweptLog) -> bool:
 
 
 def _merge(segment: Segment, found: SegmentInfo | None, now_ms: int) -> SegmentInfo:
-    """Prefer what the log itself knows: the newest segment's index is not on disk yet."""
+    """Combine the scan with in-memory state, as the active segment's index is not on disk yet."""
     timestamp_ms = segment.max_timestamp_ms
     modified_ms = now_ms
     if found is not None:

@@ -1,13 +1,12 @@
-"""What a failed fsync leaves behind, and how the next start makes up for it.
+"""The marker file of a failed fsync, and the repair at the next startup.
 
-Linux tells of a failed write once. The pages then count as written: they can be read until they fall out of memory, the
-next fsync says that all is well, and the disk never gets them. So records that follow them could be acknowledged and
-stand behind a hole, at which a recovery cuts.
+Linux reports a failed write once and then treats the pages as clean: they stay readable until evicted and the next
+fsync succeeds, but they never reach the disk. Later records could be acknowledged after a hole at which recovery
+truncates.
 
-A log whose flush failed is therefore given up, and a small file in its directory says so. Whoever opens the log again
-first writes anew what was not on disk: into new files, which are synced before they take the old ones' names. What can
-be read is on disk then, or the log stays closed. The mark itself need not be synced: where it is lost, so are the
-pages, and the log is what the disk has. Kafka has nothing like it, and leaves the file alone.
+So the log fails and gets a marker. Before it is opened again, the affected segments are copied to new files, synced and
+renamed; if that fails, it stays closed. The marker needs no sync: if it is lost, so are the pages. Kafka ignores the
+file.
 """
 
 from __future__ import annotations
@@ -25,34 +24,34 @@ _log = logging.getLogger(__name__)
 
 
 def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: int) -> None:
-    """Note that a log's records from an offset on may not be on disk, whatever later syncs say."""
+    """Record that data from `flushed_offset` on may not be on disk, even if later syncs succeed."""
     try:
         filesystem.write(f"{directory}/{MARK}", b"%d\n" % flushed_offset)
     except OSError as error:
-        _log.error("%s: that a flush failed cannot be noted; do not start on it before a reboot: %s", directory, error)
+        _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
 
 
 def write_anew(filesystem: FileSystem, directory: str, log_paths: Sequence[tuple[int, str]]) -> None:
-    """Copy the segments that a failed flush left in doubt, and take the mark away.
+    """Rewrite the segments affected by a failed flush and remove the marker.
 
-    `log_paths` are base offsets and files, in their order. Raises `OSError`: then the mark stays.
+    `log_paths` holds base offsets and paths in order. Raises `OSError`, in which case the marker stays.
     """
     mark = f"{directory}/{MARK}"
     text = filesystem.read(mark).decode("ascii", "replace").strip()
     flushed_offset = int(text) if text.isdecimal() else 0
     ends = [base_offset for base_offset, _ in log_paths[1:]]
     last = flushed_offset + 1
-    doubtful = [path for (_, path), end in zip(log_paths, [*ends, last], strict=True) if end > flushed_offset]
-    for path in doubtful:
+    affected = [path for (_, path), end in zip(log_paths, [*ends, last], strict=True) if end > flushed_offset]
+    for path in affected:
         _copy(filesystem, path)
     filesystem.sync_directory(directory)
     filesystem.remove(mark)
-    what = f"{len(doubtful)} segments from offset {flushed_offset} on"
-    _log.warning("%s: a flush had failed; %s are written anew", directory, what)
+    what = f"{len(affected)} segments from offset {flushed_offset} on"
+    _log.warning("%s: rewrote %s after a failed flush", directory, what)
 
 
 def _copy(filesystem: FileSystem, path: str) -> None:
-    """Put a synced copy of a file in its place."""
+    """Replace a file with a synced copy."""
     filesystem.remove(path + ".tmp")
     source, copy = filesystem.open(path), filesystem.open(path + ".tmp", create=True)
     try:

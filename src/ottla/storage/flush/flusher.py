@@ -1,18 +1,10 @@
-"""`Flusher`: group commit. When an fsync runs, and that only one at a time runs per log.
+"""Group commit: schedules fsyncs, at most one per log at a time.
 
-Every append asks for a flush. It begins after the callbacks that the loop is running now, so that appends of the same
-turn share it, and flushes of several logs are begun together; whoever comes while it runs is served by the next one. So
-under load one fsync serves all appends that came during the one before, and a lone append waits for its own only.
+A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
+logs are submitted together. Appends that arrive while it runs share the next one.
 
-A flush that has one open file to sync, as nearly all have, is the kernel's to run (`Offload.sync`); one that has names,
-or small files, runs on a thread.
-
-A flush for which no file can be opened waits a moment and is tried again: nothing was lost by it. Any other failure is
-the log's to judge.
-
-`FlushWork`: what one fsync round of one log has to bring to disk; and `Flushable`, the log as a flusher sees it.
-
-Put together on the owner's loop, run on a thread, released on the loop again; decides nothing.
+Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that runs out
+of file descriptors is retried after a pause. Other errors are passed to the log.
 """
 
 from __future__ import annotations
@@ -34,17 +26,17 @@ from ottla.storage.fs.rename_lock import DirectoryNames
 _log = logging.getLogger(__name__)
 
 MOST_AT_ONCE: Final = 64
-"""Flushes under way, not thousands: each keeps its files open."""
+"""Limits concurrent flushes, because each keeps its files open."""
 PAUSE_SECONDS: Final = 0.1
-"""How long flushes wait that found no descriptor."""
+"""The retry delay after running out of file descriptors."""
 IDLE: Final = 0
 SCHEDULED: Final = 1
 RUNNING: Final = 2
-RUNNING_AND_ASKED: Final = 3
+RUNNING_AND_REQUESTED: Final = 3
 
 
 class FlushWork:
-    """One fsync round of one log: files leased on the loop, synced by `run` on a thread."""
+    """One flush of one log. Files are leased and released on the event loop, and synced by `run` on a thread."""
 
     __slots__ = (
         "_directories",
@@ -63,7 +55,7 @@ class FlushWork:
         """Lease the files. Raises `OSError`; then none is leased."""
         self.end_offset = end_offset
         self.lacks_replacement = False
-        """True when there was no room for one of the small files: it has to be written another time."""
+        """True if a full disk prevented replacing a small file, which a later flush must retry."""
         self._filesystem = filesystem
         self._files: list[tuple[SegmentFile, File]] = []
         self._new_files: list[str] = []
@@ -81,32 +73,32 @@ class FlushWork:
 
     @property
     def only_file(self) -> File | None:
-        """The open file whose sync is all there is to do, when it is."""
+        """The file to sync if that is the only work, otherwise None."""
         has_more = self.uses_names or self._side_files or self._replacements or self._last is not None
         return None if has_more or len(self._files) != 1 else self._files[0][1]
 
     @property
     def uses_names(self) -> bool:
-        """True when it has files or directories to find by name."""
+        """True if files or directories are opened by path, so they must not be renamed meanwhile."""
         return bool(self._new_files or self._directories)
 
     def add_names(self, files: Sequence[str], directories: Sequence[str]) -> None:
-        """Have files synced that are not open, and then the names in directories."""
+        """Sync these closed files, and then these directories."""
         self._new_files += files
         self._directories += directories
 
     def add_side_files(self, files: Sequence[str]) -> None:
-        """Have files synced that need not exist, or may be removed before their turn comes."""
+        """Sync these files if they still exist."""
         self._side_files += files
 
     def add_replacement(self, names: DirectoryNames, path: str, data: bytes) -> None:
-        """Have a small file replaced first; on a full disk the old one stays, see `lacks_replacement`."""
+        """Replace a small file first. On a full disk the old one stays; see `lacks_replacement`."""
         self._replacements.append((names, path, data))
 
     def add_last(self, work: Callable[[], None], uses: SegmentFile | None = None) -> None:
-        """Have something done once all is synced; what it raises is a failure of the flush.
+        """Run `work` after all syncs. Its exception fails the flush.
 
-        `uses` is a file that was leased for it, and is released with the others.
+        `uses` is a file leased for it, which is released with the others.
         """
         self._last = work
         self._last_file = uses
@@ -114,7 +106,7 @@ class FlushWork:
     def run(self, synced: set[str] | None = None) -> None:
         """Sync everything. Raises `OSError`.
 
-        `synced` are directories that need no sync any more; those that got one are added.
+        Directories in `synced` are skipped, and newly synced ones are added.
         """
         for names, path, data in self._replacements:
             try:
@@ -146,10 +138,10 @@ class FlushWork:
 
 
 class Flushable(Protocol):
-    """What a flusher asks of a log. All of it is called on the owner's loop."""
+    """A log as the flusher sees it. All methods are called on the event loop."""
 
     flush_state: int
-    """Kept here by the flusher, so that asking for a flush costs no look-up."""
+    """Owned by the flusher; stored on the log so that scheduling needs no lookup."""
 
     @property
     def failure(self) -> KafkaError | None: ...
@@ -161,14 +153,14 @@ class Flushable(Protocol):
         """Lease what a flush has to sync. Raises `OSError`."""
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
-        """Take note of a flush that ran."""
+        """Handle the result of a flush."""
 
     def fail_flush(self, error: BaseException) -> None:
-        """Take note of a flush that could not begin."""
+        """Handle a flush that could not start."""
 
 
 def flushes_at_once(descriptor_limit: int) -> int:
-    """Return how many flushes may be under way in a process that may have so many open files."""
+    """Return the number of concurrent flushes that a file descriptor limit allows."""
     return max(1, min(MOST_AT_ONCE, descriptor_limit // 8))
 
 
@@ -177,12 +169,12 @@ def _pause() -> None:
 
 
 class Flusher:
-    """Flushes logs off the owner's loop. All methods run on the loop."""
+    """Flushes logs off the event loop. All methods are called on the loop."""
 
     __slots__ = (
         "_begun",
         "_is_beginning",
-        "_is_short",
+        "_lacks_descriptors",
         "_most_at_once",
         "_offload",
         "_pause",
@@ -195,38 +187,37 @@ class Flusher:
     def __init__(
         self, offload: Offload, pause: Callable[[], None] = _pause, *, most_at_once: int = MOST_AT_ONCE
     ) -> None:
-        """`pause` is run on a thread while flushes wait for descriptors.
+        """`pause` runs on a thread while flushes wait for file descriptors.
 
-        So many flushes keep their files open at once, and each may need one descriptor more for a moment: where there
-        are few, all would wait for each other.
+        Each concurrent flush keeps its files open and may briefly need one more descriptor. Without a limit, they could
+        all wait for each other.
         """
         self._offload = offload
         self._most_at_once = most_at_once
         self._pause = pause
         self._begun = 0
         self._queue: deque[Flushable] = deque()
-        """Logs whose turn comes next."""
         self._is_beginning = False
-        """True while flushes are to begin after the loop's present callbacks."""
+        """True while `_begin_queued` is scheduled."""
         self._waiting: list[Callable[[], None]] = []
-        """Flushes to be tried again after the pause that is under way."""
-        self._is_short = False
-        """True since descriptors ran out, which is said once, until a flush has worked again."""
+        """Flushes to retry after the current pause."""
+        self._lacks_descriptors = False
+        """Suppresses repeated warnings until a flush succeeds."""
         self._when_idle: list[Callable[[], None]] = []
         self.running = 0
-        """Flushes that are scheduled or under way."""
+        """The number of flushes that are scheduled or running."""
 
     def schedule(self, log: Flushable) -> None:
-        """Have everything that was appended to `log` so far flushed soon."""
+        """Schedule a flush of everything appended to `log` so far."""
         state = log.flush_state
         if state == IDLE:
             self.running += 1
             self._enqueue(log)
         elif state == RUNNING:
-            log.flush_state = RUNNING_AND_ASKED
+            log.flush_state = RUNNING_AND_REQUESTED
 
     def when_idle(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once no flush is scheduled or under way; at once when that is so already."""
+        """Call `callback` once no flush is scheduled or running, which may be immediately."""
         if self.running:
             self._when_idle.append(callback)
         else:
@@ -243,7 +234,7 @@ class Flusher:
             self._offload.call_soon(self._begin_queued)
 
     def _begin_queued(self) -> None:
-        """Begin the flushes of the logs that wait, unless many are under way."""
+        """Start queued flushes, up to the concurrency limit."""
         self._is_beginning = False
         syncs: list[Sync] = []
         while self._queue and self._begun < self._most_at_once:
@@ -261,9 +252,9 @@ class Flusher:
             self._offload.sync(syncs)
 
     def _begin(self, log: Flushable) -> FlushWork | None:
-        """Return what is to be flushed; None when nothing is, or nothing can be now."""
-        if log.failure is not None:  # deleted meanwhile, say: its paths may be another log's by now
-            self._rest(log)
+        """Return the log's flush work, or None if it cannot be flushed now."""
+        if log.failure is not None:  # if it was deleted, its paths may now belong to another log
+            self._set_idle(log)
             return None
         try:
             work = log.begin_flush()
@@ -272,7 +263,7 @@ class Flusher:
                 self._try_again(partial(self._enqueue, log), error)
             else:
                 log.fail_flush(error)
-                self._rest(log)
+                self._set_idle(log)
             return None
         log.flush_state = RUNNING
         return work
@@ -284,27 +275,27 @@ class Flusher:
         if log.failure is None and is_out_of_descriptors(error):
             self._try_again(partial(self._run_again, log, work, error), error)
             return
-        self._is_short = self._is_short and error is not None
+        self._lacks_descriptors = self._lacks_descriptors and error is not None
         self._begun -= 1
         try:
             log.end_flush(work, error)
-        finally:  # whoever hears of progress may append more, or meet a fault; flushes go on
-            if log.flush_state == RUNNING_AND_ASKED and log.has_unflushed:
+        finally:  # callbacks may append or raise; flushing must continue
+            if log.flush_state == RUNNING_AND_REQUESTED and log.has_unflushed:
                 self._enqueue(log)
             else:
-                self._rest(log)
+                self._set_idle(log)
                 if self._queue:
                     self._begin_soon()
 
     def _run_again(self, log: Flushable, work: FlushWork, error: BaseException | None) -> None:
         if log.failure is None:
             self._run(log, work)
-        else:  # deleted meanwhile: its paths may be another log's by now
+        else:  # if it was deleted, its paths may now belong to another log
             self._finish(log, work, error)
 
     def _try_again(self, flush: Callable[[], None], error: BaseException | None) -> None:
-        if not self._is_short:
-            self._is_short = True
+        if not self._lacks_descriptors:
+            self._lacks_descriptors = True
             _log.warning("flushes wait for file descriptors; raise the limit of open files: %s", error)
         self._waiting.append(flush)
         if len(self._waiting) == 1:
@@ -315,7 +306,7 @@ class Flusher:
         for flush in waiting:
             flush()
 
-    def _rest(self, log: Flushable) -> None:
+    def _set_idle(self, log: Flushable) -> None:
         log.flush_state = IDLE
         self.running -= 1
         if not self.running:

@@ -1,7 +1,7 @@
-"""`Trash`: files and directories that are out of use and wait for their removal (`file.delete.delay.ms`).
+"""Delayed deletion of obsolete files and directories (`file.delete.delay.ms`).
 
-What lies here has a name that says so (`.deleted`, `-delete`), so that the next start removes it when this process does
-not come to it. Somebody may still read from an open file; the delay is for tools that look at names.
+They are renamed first (`.deleted`, `-delete`), so the next startup deletes what this process does not. Open files stay
+readable anyway; the delay is for external tools.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ottla.storage.fs.files import FileSystem
 
 
 class Trash:
-    """What waits, by deadline (seconds on the monotonic clock)."""
+    """Paths to delete, ordered by their deadline on the monotonic clock."""
 
     __slots__ = ("_clock", "_heap", "_numbers", "on_add")
 
@@ -24,13 +24,13 @@ class Trash:
         self._heap: list[tuple[float, int, str]] = []
         self._numbers = count()
         self.on_add: Callable[[], None] | None = None
-        """Told when something more waits."""
+        """Called when paths are added."""
 
     def __len__(self) -> int:
         return len(self._heap)
 
     def add(self, paths: Sequence[str], delay_ms: int) -> None:
-        """Have files or whole directories removed after a delay."""
+        """Schedule files or directories for deletion."""
         deadline = self._clock.monotonic() + delay_ms / 1000
         for path in paths:
             heapq.heappush(self._heap, (deadline, next(self._numbers), path))
@@ -41,7 +41,7 @@ class Trash:
         return self._heap[0][0] if self._heap else None
 
     def take_due(self) -> list[str]:
-        """Return the paths whose time has come; whoever takes them removes them."""
+        """Dequeue the paths that are due. The caller deletes them."""
         now = self._clock.monotonic()
         due: list[str] = []
         while self._heap and self._heap[0][0] <= now:
@@ -50,9 +50,9 @@ class Trash:
 
 
 def remove_all(filesystem: FileSystem, paths: Sequence[str], after: Sequence[str] = ()) -> None:
-    """Remove files and directories; those that are gone already are no failure. Raises `OSError`.
+    """Delete files and directories, ignoring missing ones. Raises `OSError`.
 
-    Before that, the files `after` are brought to disk, which say that these are out of use.
+    The files in `after`, which record the deletion, are synced first.
     """
     for path in after:
         filesystem.sync_file(path)

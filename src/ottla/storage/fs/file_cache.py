@@ -1,12 +1,7 @@
-"""The segment files that are open, and how many may be.
+"""A bounded cache of open segment files, and leases on them.
 
-`SegmentFile` is a path that is opened when it is first touched. `OpenFiles` keeps the number of open ones under a
-bound: when one more is needed, those that were not touched since the last sweep are closed first (a clock with one bit
-each, so that the hot path pays one attribute store and no reordering). A leased file is never closed; a retired one
-closes with its last lease, which is what keeps a reader's bytes alive while retention or a topic's deletion removes the
-name.
-
-`SegmentSpan`: one read on its way to a socket, the local form of `engine.FileSpan`.
+Files open on first use. Eviction uses the clock algorithm, so an access costs one attribute store. A leased file is
+never closed: a fetch can finish even if retention or topic deletion removes the file.
 """
 
 from __future__ import annotations
@@ -18,14 +13,14 @@ from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 
 _RESERVED_DESCRIPTORS: Final = 256
 """Kept for sockets, checkpoints and index files."""
-_FEWEST_OPEN_FILES: Final = 16
+_MIN_OPEN_FILES: Final = 16
 
 
 class SegmentFile:
-    """One file of the log, opened on first use.
+    """A log file that is opened on first use.
 
-    `touched` is set by whoever uses the file and cleared by the sweep. Only the owner's loop opens, leases and closes;
-    other threads may read or sync what was leased for them.
+    `touched` is the clock algorithm's reference bit. Only the event loop opens, leases and closes files; other threads
+    may read or sync a leased one.
     """
 
     __slots__ = ("_file", "_leases", "_open_files", "_retired", "path", "touched")
@@ -62,13 +57,13 @@ class SegmentFile:
             self._close()
 
     def retire(self) -> None:
-        """Close now, or with the last lease. The name may be removed at once."""
+        """Close now or when the last lease ends. The file may be deleted at once."""
         self._retired = True
         if not self._leases:
             self._close()
 
     def move_to(self, open_files: OpenFiles) -> None:
-        """Close the file, and count it among others when it is opened next. It must not be leased."""
+        """Close the file and assign it to another cache. It must not be leased."""
         self._close()
         self._open_files = open_files
 
@@ -95,7 +90,7 @@ class OpenFiles:
     def __init__(self, filesystem: FileSystem, limit: int | None = None) -> None:
         self._filesystem = filesystem
         if limit is None:
-            limit = max(_FEWEST_OPEN_FILES, (filesystem.descriptor_limit() - _RESERVED_DESCRIPTORS) // 2)
+            limit = max(_MIN_OPEN_FILES, (filesystem.descriptor_limit() - _RESERVED_DESCRIPTORS) // 2)
         self.limit = limit
         self._count = 0
         self._order: deque[SegmentFile] = deque()
@@ -106,11 +101,11 @@ class OpenFiles:
 
     @property
     def known(self) -> int:
-        """Files that a sweep would look at, closed ones among them."""
+        """The number of tracked files, including closed ones."""
         return len(self._order)
 
     def admit(self, segment_file: SegmentFile) -> File:
-        """Open the file, closing idle ones first where the bound asks for it."""
+        """Open the file, evicting idle ones if the cache is full."""
         if self._count >= self.limit:
             self._sweep()
         try:
@@ -120,7 +115,7 @@ class OpenFiles:
                 raise
             file = self._filesystem.open(segment_file.path, create=True)
         self._count += 1
-        if len(self._order) > 2 * self._count + _FEWEST_OPEN_FILES:  # closed and retired files leave theirs behind
+        if len(self._order) > 2 * self._count + _MIN_OPEN_FILES:  # drop the entries of closed files
             self._order = deque(dict.fromkeys(known for known in self._order if known.is_open))
         self._order.append(segment_file)
         return file
@@ -129,7 +124,7 @@ class OpenFiles:
         self._count -= 1
 
     def _close_idle(self) -> bool:
-        """Close every file that nobody has leased, as others need the descriptors; True when there was one."""
+        """Close every file that is not leased. Returns True if any was closed."""
         before = self._count
         for known in [known for known in self._order if known.is_open]:
             known.touched = False
@@ -137,9 +132,9 @@ class OpenFiles:
         return self._count < before
 
     def _sweep(self) -> None:
-        """Close idle files until one more fits; two rounds see every file untouched once.
+        """Evict idle files until one more fits. Two rounds clear every reference bit.
 
-        Files that are all leased are left open: the bound then gives way, as refusing a reader would be worse.
+        If all files are leased, the limit is exceeded instead of failing a read.
         """
         for _ in range(2 * len(self._order)):
             if self._count < self.limit:
@@ -151,7 +146,7 @@ class OpenFiles:
 
 @final
 class SegmentSpan:
-    """A run of bytes in a segment file that stays open until `release`."""
+    """The local `engine.FileSpan`: a byte range of a segment file that stays open until `release`."""
 
     __slots__ = ("_file", "file_descriptor", "position", "size_bytes")
 

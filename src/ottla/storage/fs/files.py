@@ -1,8 +1,7 @@
-"""Everything that storage asks of the operating system.
+"""The file system interface, through which storage does all its I/O, and its local implementation.
 
-`FileSystem` and `File` are the seam: tests hand in one that tears writes, a server hands in `LocalFileSystem`. No other
-module of this room changes files, so what a crash can undo is decided here: data is safe after `File.sync`, a name
-(created, renamed, removed) is safe after `sync_directory`, and `replace` does both.
+Tests substitute one that tears writes. Data is durable after `File.sync`. A created, renamed or removed directory entry
+is durable after `sync_directory`. `replace` does both.
 """
 
 from __future__ import annotations
@@ -23,29 +22,29 @@ _READ_ONLY_MODE: Final = 0o400
 _RESIDENT_PROBE_FLAGS: Final = getattr(os, "RWF_NOWAIT", 0)
 _NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_MOST_DESCRIPTORS: Final = 1 << 20
-"""What the kernel lets a process have (fs.nr_open) unless somebody changed it."""
+_MAX_DESCRIPTORS: Final = 1 << 20
+"""The default of `fs.nr_open`."""
 
 
 def is_out_of_descriptors(error: BaseException | None) -> bool:
-    """True when a file could not be opened because too many are: nothing is lost, and it may work later."""
+    """True if too many files are open. Nothing is lost, and a retry may succeed."""
     return isinstance(error, OSError) and error.errno in _NO_DESCRIPTORS
 
 
 def is_out_of_space(error: BaseException | None) -> bool:
-    """True when something could not be written for want of room: what was written before is still there."""
+    """True if the disk or quota is full. Earlier writes are unaffected."""
     return isinstance(error, OSError) and error.errno in _NO_SPACE
 
 
 def raise_descriptor_limit() -> int:
-    """Let this process have as many open files as it may (its hard limit); returns how many that are."""
+    """Raise the soft limit on open files to the hard limit, and return the result."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _MOST_DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _MOST_DESCRIPTORS)
+    wanted = _MAX_DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _MAX_DESCRIPTORS)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return soft
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    except (OSError, ValueError):  # a kernel that allows less than it says
+    except (OSError, ValueError):  # the kernel allows less than the hard limit
         return soft
     return wanted
 
@@ -58,16 +57,13 @@ class File(Protocol):
 
     @property
     def sync_descriptor(self) -> int:
-        """The descriptor by which the kernel may sync the file alone; -1 when only `sync` will do."""
+        """The descriptor for an asynchronous fsync by the kernel, or -1 if `sync` must be called."""
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
-        """Write all of `data` at the end. Raises `OSError`; then an unknown part of it may be there."""
+        """Append all of `data`. Raises `OSError`, possibly after a partial write."""
 
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
-        """Write several pieces at the end, one behind the other, with one call where there is one.
-
-        Raises `OSError`; then an unknown part of them may be there.
-        """
+        """Append several buffers with one vectored write. Raises `OSError`, possibly after a partial write."""
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         """Return up to `size_bytes` from `position`; fewer only at the end of the file."""
@@ -75,16 +71,13 @@ class File(Protocol):
     def size(self) -> int: ...
 
     def sync(self) -> None:
-        """Return when the data, and the size it needs, would survive a power cut."""
+        """Block until the data and the file size would survive a power loss."""
 
     def truncate(self, size_bytes: int) -> None:
-        """Shorten the file, and give back what was reserved behind its end."""
+        """Shorten the file and release preallocated space."""
 
     def preallocate(self, size_bytes: int) -> None:
-        """Reserve room on the disk for a file of this size, which keeps the size that it has. Raises `OSError`.
-
-        Nothing happens where the system cannot do that.
-        """
+        """Reserve disk space without changing the file size, if the system supports it. Raises `OSError`."""
 
     def is_resident(self, position: int, size_bytes: int) -> bool:
         """False when reading the range could wait for the disk."""
@@ -93,7 +86,7 @@ class File(Protocol):
 
 
 class Lock(Protocol):
-    """An exclusive lock that the process holds until `release` or its end."""
+    """A file lock, held until `release` or process exit."""
 
     def release(self) -> None: ...
 
@@ -109,7 +102,7 @@ class FileSystem(Protocol):
         """Make `path` hold exactly `data`. Not atomic and not synced: for files that can be rebuilt."""
 
     def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
-        """Make `path` hold `data` or, if the process dies, what it held before; with `durable`, on the disk too."""
+        """Replace a file atomically. With `durable`, also sync it and its directory."""
 
     def list(self, path: str) -> list[str]: ...
 
@@ -123,21 +116,21 @@ class FileSystem(Protocol):
         """When the file's content last changed, in ms since 1970."""
 
     def make_directory(self, path: str) -> None:
-        """Make a directory and its missing parents; silent when it is there."""
+        """Create a directory and its parents, unless it exists."""
 
     def rename(self, source: str, target: str) -> None: ...
 
     def remove(self, path: str) -> None:
-        """Remove a file; silent when it is gone."""
+        """Remove a file if it exists."""
 
     def remove_tree(self, path: str) -> None:
-        """Remove a directory with all that is in it; silent when it is gone."""
+        """Remove a directory tree if it exists."""
 
     def sync_file(self, path: str) -> None:
         """Sync a file that is not open."""
 
     def sync_directory(self, path: str) -> None:
-        """Sync the names in a directory."""
+        """Sync a directory's entries."""
 
     def make_read_only(self, path: str) -> None:
         """Give a finished file the mode 0400, as Kafka does with metadata snapshots."""
@@ -149,12 +142,12 @@ class FileSystem(Protocol):
         """How many files this process may have open."""
 
     def volume_bytes(self, path: str) -> tuple[int, int]:
-        """The size of the volume that holds `path`, and what is free of it; -1 where that cannot be told."""
+        """Return the total and free bytes of the volume that holds `path`, or -1 if unknown."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class LocalFile:
-    """A `File` of the machine's own file system."""
+    """A `File` on the local file system."""
 
     __slots__ = ("descriptor",)
 
@@ -180,7 +173,7 @@ class LocalFile:
             written -= size_bytes
 
     def _append_rest(self, rest: memoryview) -> None:
-        """Go on after a short write; a disk that is really full answers the next one with ENOSPC."""
+        """Continue after a short write. On a full disk the next write raises ENOSPC."""
         while len(rest):
             written = os.write(self.descriptor, rest)  # not within the slice: mypyc 2.4.1 would call it twice
             rest = rest[written:]
@@ -230,7 +223,7 @@ class LocalFile:
 
 
 class LocalLock:
-    """A lock on a file, see `file_locks`; the kernel drops it with the process."""
+    """A file lock, which the kernel releases when the process exits."""
 
     __slots__ = ("_descriptor",)
 
@@ -243,7 +236,7 @@ class LocalLock:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class LocalFileSystem:
-    """The machine's own file system."""
+    """The local file system."""
 
     __slots__ = ()
 
@@ -296,7 +289,7 @@ class LocalFileSystem:
             os.unlink(path)
 
     def remove_tree(self, path: str) -> None:
-        import shutil  # which brings along what a start can do without
+        import shutil  # slow to import, and not needed at startup
 
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(path)

@@ -1,15 +1,11 @@
-"""`OverlayFileSystem`: files below that stay as they are, and in memory above them whatever was changed.
+"""A copy-on-write overlay for serving a directory without modifying it.
 
-A broker that serves read-only starts on it as any other does: recovery cuts torn ends, completes swaps and makes
-indexes again, and all of that is seen by whoever reads here and by nobody else. Memory holds what is written; the
-bytes of a file that was only cut, renamed or removed stay below. A file from below is copied into memory when it is
-appended to: of a broker that takes no records that is the newest segment of the metadata log, where it notes its start.
+A read-only broker runs normal recovery on the overlay, which keeps all changes in memory. Truncating, renaming and
+removing copy nothing. A file is copied into memory when it is appended to, which happens only to the active segment of
+the metadata log.
 
-`ReadOnlyFiles`: the machine's own files for whoever must not change them, not even a time of theirs.
-
-Has only what reads. Files are opened for reading, so that mounts and directories without write permission will do, and
-the lock of a directory is shared: any number may read while nobody writes. Where there is no lock file none is made:
-a directory that a broker is using has one.
+Underlying files are opened read-only, so read-only mounts work, and directory locks are shared. A missing lock file is
+not created: a directory in use always has one.
 """
 
 from __future__ import annotations
@@ -25,7 +21,7 @@ from ottla.storage.fs.syscalls import take_lock
 
 
 class ReadableFiles(Protocol):
-    """Those calls of `files.FileSystem` that change nothing. All raise `OSError`."""
+    """The read-only subset of `files.FileSystem`. All methods raise `OSError`."""
 
     def open(self, path: str) -> File: ...
 
@@ -42,7 +38,7 @@ class ReadableFiles(Protocol):
     def modified_ms(self, path: str) -> int: ...
 
     def lock(self, path: str) -> Lock | None:
-        """Take the shared lock of a file, or return None when somebody has it for writing."""
+        """Acquire a shared lock. Returns None if a writer holds the lock."""
 
     def descriptor_limit(self) -> int: ...
 
@@ -50,16 +46,16 @@ class ReadableFiles(Protocol):
 
 
 class _NoLock:
-    """Stands for the lock of a directory that has no lock file."""
+    """The lock of a directory without a lock file."""
 
     __slots__ = ()
 
     def release(self) -> None:
-        """There is nothing to give up."""
+        """Do nothing."""
 
 
 class ReadOnlyFiles:
-    """`ReadableFiles` of this machine."""
+    """Read-only access to the local file system."""
 
     __slots__ = ("_files",)
 
@@ -112,15 +108,15 @@ def open_anonymous(data: bytes | bytearray) -> LocalFile:
 
 
 class _Entry:
-    """What a name stands for: the front of a file below, or bytes in memory."""
+    """A file's content: a prefix of an underlying file, or bytes in memory."""
 
     __slots__ = ("below", "data", "modified_ms", "size_bytes")
 
     def __init__(self, below: str | None, size_bytes: int, modified_ms: int) -> None:
         self.below = below
-        """Path of the file below; None once the bytes are in memory."""
+        """The underlying file's path, or None once the content is in memory."""
         self.size_bytes = size_bytes
-        """How much of it counts."""
+        """The length of the prefix."""
         self.data = bytearray()
         self.modified_ms = modified_ms
 
@@ -142,7 +138,7 @@ class OverlayFile:
 
     @property
     def descriptor(self) -> int:
-        """That of the file below; of one in memory, a copy's, as it is when somebody first asks."""
+        """The underlying file's descriptor or, for content in memory, that of a copy taken on first use."""
         if self._entry.below is not None and self._file is not None:
             return self._file.descriptor
         if self._copy is None:
@@ -150,7 +146,7 @@ class OverlayFile:
         return self._copy.descriptor
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
-        self._files.lift(self._entry)
+        self._files.copy_up(self._entry)
         self._entry.data += data
 
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
@@ -167,14 +163,14 @@ class OverlayFile:
         return self._files.size_of(self._entry)
 
     def sync(self) -> None:
-        """There is no disk above."""
+        """Do nothing: changes stay in memory."""
 
     def truncate(self, size_bytes: int) -> None:
         entry = self._entry
         if entry.below is not None and size_bytes <= entry.size_bytes:
             entry.size_bytes = size_bytes
             return
-        self._files.lift(entry)
+        self._files.copy_up(entry)
         del entry.data[size_bytes:]
         entry.data += bytes(size_bytes - len(entry.data))
 
@@ -194,18 +190,18 @@ class OverlayFile:
 
 
 class OverlayFileSystem:
-    """A `files.FileSystem` that changes nothing below it. Directories hold files, or directories, to any depth."""
+    """A `files.FileSystem` that never modifies the underlying one."""
 
-    __slots__ = ("_below", "_changes", "_clock", "_gone", "_made")
+    __slots__ = ("_below", "_changes", "_clock", "_removed", "_created")
 
     def __init__(self, below: ReadableFiles, clock: Clock) -> None:
         self._below = below
         self._clock = clock
         self._changes: dict[str, dict[str, _Entry | None]] = {}
-        """By directory and name, what is not as it is below; None: it is gone."""
-        self._made: set[str] = set()
-        self._gone: set[str] = set()
-        """Directories below that were removed or renamed."""
+        """Changed files by directory and name. None marks a removed file."""
+        self._created: set[str] = set()
+        self._removed: set[str] = set()
+        """Underlying directories that were removed or renamed."""
 
     # ---- files
 
@@ -215,7 +211,7 @@ class OverlayFileSystem:
             if not create:
                 raise _missing(path)
             entry = self._make(path)
-        self._put(path, entry)  # so that all who open it see one and the same
+        self._put(path, entry)  # all handles must share one entry
         return OverlayFile(self, entry, None if entry.below is None else self._below.open(entry.below))
 
     def read(self, path: str) -> bytes:
@@ -252,24 +248,24 @@ class OverlayFileSystem:
             raise _missing(path)
         names = set[str]()
         if self._is_below(path):
-            names.update(name for name in self._below.list(path) if f"{path}/{name}" not in self._gone)
+            names.update(name for name in self._below.list(path) if f"{path}/{name}" not in self._removed)
         for name, entry in self._changes.get(path, {}).items():
             if entry is None:
                 names.discard(name)
             else:
                 names.add(name)
-        names.update(made.rpartition("/")[2] for made in self._made if made.rpartition("/")[0] == path)
+        names.update(made.rpartition("/")[2] for made in self._created if made.rpartition("/")[0] == path)
         return sorted(names)
 
     def exists(self, path: str) -> bool:
         return self.is_directory(path) or self._find(path) is not None
 
     def is_directory(self, path: str) -> bool:
-        return path in self._made or self._is_below(path)
+        return path in self._created or self._is_below(path)
 
     def make_directory(self, path: str) -> None:
         while path and not self.is_directory(path):
-            self._made.add(path)
+            self._created.add(path)
             path = path.rpartition("/")[0]
 
     def remove_tree(self, path: str) -> None:
@@ -277,22 +273,22 @@ class OverlayFileSystem:
             return
         for directory in [known for known in self._changes if known == path or known.startswith(path + "/")]:
             del self._changes[directory]
-        self._made = {made for made in self._made if made != path and not made.startswith(path + "/")}
-        self._gone.add(path)
+        self._created = {made for made in self._created if made != path and not made.startswith(path + "/")}
+        self._removed.add(path)
 
-    # ---- what a disk would do
+    # ---- syncs, locks and limits
 
     def sync_file(self, path: str) -> None:
         self._get(path)
 
     def sync_directory(self, path: str) -> None:
-        """There is no disk above."""
+        """Do nothing: changes stay in memory."""
 
     def make_read_only(self, path: str) -> None:
         self._get(path)
 
     def lock(self, path: str) -> Lock | None:
-        """Take the lock below, which is a shared one."""
+        """Acquire a shared lock on the underlying file."""
         return self._below.lock(path)
 
     def descriptor_limit(self) -> int:
@@ -303,8 +299,8 @@ class OverlayFileSystem:
 
     # ---- for open files
 
-    def lift(self, entry: _Entry) -> None:
-        """Have the bytes of a file in memory, where they can be changed."""
+    def copy_up(self, entry: _Entry) -> None:
+        """Copy a file into memory so that it can be changed."""
         if entry.below is not None:
             entry.data = bytearray(self._bytes_of(entry))
             entry.below = None
@@ -313,7 +309,7 @@ class OverlayFileSystem:
     def size_of(self, entry: _Entry) -> int:
         return len(entry.data) if entry.below is None else entry.size_bytes
 
-    # ---- inside
+    # ---- helpers
 
     def _bytes_of(self, entry: _Entry) -> bytes:
         if entry.below is None:
@@ -347,22 +343,22 @@ class OverlayFileSystem:
         return entry
 
     def _is_below(self, path: str) -> bool:
-        """Whether a directory is there below, and is still seen."""
-        if self._gone:
+        """True if an underlying directory exists and was not removed in the overlay."""
+        if self._removed:
             known = path
             while known:
-                if known in self._gone:
+                if known in self._removed:
                     return False
                 known = known.rpartition("/")[0]
         return self._below.is_directory(path)
 
     def _rename_directory(self, source: str, target: str) -> None:
-        """Move a directory's files; those from below stay where they are, under a new name."""
+        """Rename a directory of files without copying their content."""
         if any(self.is_directory(f"{source}/{name}") for name in self.list(source)):
             raise OSError(errno.EXDEV, os.strerror(errno.EXDEV), source)
         moved = {name: self._get(f"{source}/{name}") for name in self.list(source)}
         self.remove_tree(source)
-        self._made.add(target)
+        self._created.add(target)
         self._changes[target] = {**moved}
 
 

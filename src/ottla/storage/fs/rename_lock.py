@@ -1,8 +1,8 @@
-"""`DirectoryNames`: the right to rename files in one partition's directory, until the directory itself goes.
+"""Guards file renames in a partition directory against the deletion of its topic.
 
-Threads rename segments while the loop may delete the topic, and another one may take its place under the same name:
-what was meant for the old directory must not happen in the new one. So threads make their changes through `change`,
-and whoever moves the directory away calls `give_up` first.
+Threads rename segments while the event loop may delete the topic and recreate it under the same name. A rename meant
+for the old directory must not reach the new one, so threads use `run`, and the loop calls `revoke` before it moves the
+directory.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from threading import Lock
 
 
 class DirectoryNames:
-    """Shared between a log's owner and the threads that work for it."""
+    """Shared between the event loop and the threads that work on one log."""
 
-    __slots__ = ("_is_gone", "_lock")
+    __slots__ = ("_is_revoked", "_lock")
 
     def __init__(self) -> None:
-        self._is_gone = False
+        self._is_revoked = False
         self._lock = Lock()
 
     def change(self, work: Callable[[], None]) -> None:
-        """Run `work` on files that are meant by name; does nothing once the directory is given up."""
+        """Run `work`, which accesses files by path, unless the lock was revoked."""
         with self._lock:
-            if not self._is_gone:
+            if not self._is_revoked:
                 work()
 
     def give_up(self) -> None:
-        """Let nothing more happen here. Waits for a change that is under way."""
+        """Prevent further changes. Waits for one in progress."""
         with self._lock:
-            self._is_gone = True
+            self._is_revoked = True

@@ -1,8 +1,7 @@
-"""`jafka.positions`: which record of Kafka stands at which byte of a Jafka log, and when the log was flushed to there.
+"""`jafka.positions`: maps byte positions in a Jafka log to Kafka offsets and flush times.
 
-Entries of 28 bytes, in order: position, the Kafka offset of the record that comes next there, time in ms, and the
-CRC-32 of these. They are written after what they speak of is on the disk. The first entry is where the log starts;
-`begin_at` brings it to the disk.
+Entries are 28 bytes, in order: position, Kafka offset of the next record, time in ms, and their CRC-32. An entry is
+written after its data is on disk. The first entry is the log start, which `begin_at` makes durable.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ ENTRY_BYTES: Final = 28
 
 
 class Flushed(NamedTuple):
-    """Up to where messages were flushed, which Kafka record comes next, and when that was."""
+    """A flushed position, the Kafka offset of the record that follows, and the flush time."""
 
     position: int
     kafka_offset: int
@@ -36,7 +35,7 @@ class Positions:
     __slots__ = ("_file", "_filesystem", "_offsets", "_open_files", "_path", "_positions", "_times")
 
     def __init__(self, filesystem: FileSystem, open_files: OpenFiles, directory: str) -> None:
-        """Read what is there, and cut it off where an entry is damaged or does not follow the one before it."""
+        """Load the file, truncating it at the first corrupt or out-of-order entry."""
         self._filesystem = filesystem
         self._open_files = open_files
         self._path = f"{directory}/{POSITIONS_NAME}"
@@ -60,7 +59,7 @@ class Positions:
 
     @property
     def file(self) -> SegmentFile:
-        """For whoever writes and syncs an entry off the loop; see `encode_entry`."""
+        """The file, for appending and syncing an entry off the event loop; see `encode_entry`."""
         return self._file
 
     def __len__(self) -> int:
@@ -74,11 +73,11 @@ class Positions:
         return self[-1]
 
     def at_position(self, position: int) -> Flushed:
-        """The last entry that is not behind a position; the first where all are."""
+        """Return the last entry at or before a position, or else the first entry."""
         return self[max(bisect_right(self._positions, position) - 1, 0)]
 
     def at_offset(self, kafka_offset: int) -> Flushed:
-        """The last entry that is not behind a Kafka offset; the first where all are."""
+        """Return the last entry at or before a Kafka offset, or else the first entry."""
         return self[max(bisect_right(self._offsets, kafka_offset) - 1, 0)]
 
     def reaching(self, position: int) -> Flushed | None:
@@ -94,7 +93,7 @@ class Positions:
         self._remember(entry)
 
     def remember(self, entry: Flushed) -> None:
-        """Take note of an entry that was written through `file`, if the log has grown since the last one."""
+        """Add an entry that was already written through `file`, if the log has grown."""
         if entry.position != self.last.position:
             self._remember(entry)
 
@@ -104,32 +103,32 @@ class Positions:
         self._times.append(entry.time_ms)
 
     def forget_inner(self, segment_start: int) -> None:
-        """Drop the last entry but one from memory, not from the file, where it reached no segment's end."""
+        """Drop the second-to-last entry from memory, not from the file, unless it marks a segment end."""
         if len(self) > 1 and self[-2].position > segment_start:
             del self._positions[-2], self._offsets[-2], self._times[-2]
 
     def cut(self, position: int) -> None:
-        """Take back what is said of places behind a position. The first entry stays. Not after `forget_inner`."""
+        """Remove the entries after a position, except the first. Must not be called after `forget_inner`."""
         count = max(bisect_right(self._positions, position), 1)
         if count < len(self):
             del self._positions[count:], self._offsets[count:], self._times[count:]
             self._truncate()
 
     def _truncate(self) -> None:
-        """Cut the file off behind what is remembered, on the disk, too: what comes next must not tear what stays."""
+        """Truncate the file to the entries in memory and sync it, so that later writes cannot tear them."""
         self._file.get().truncate(len(self) * ENTRY_BYTES)
         self._file.get().sync()
 
     def begin_at(self, first: Flushed) -> None:
-        """Have this as the first entry, with those behind it; on the disk when this returns."""
+        """Durably make `first` the first entry, keeping the later ones."""
         self.keep([first, *self.behind(first.position)])
 
     def behind(self, position: int) -> Iterator[Flushed]:
-        """The entries behind a position, in order."""
+        """Iterate over the entries after a position."""
         return (self[index] for index in range(bisect_right(self._positions, position), len(self)))
 
     def keep(self, entries: Sequence[Flushed]) -> None:
-        """Have these entries and no others; on the disk when this returns."""
+        """Durably replace all entries."""
         self._file.retire()
         self._filesystem.replace(self._path, b"".join(encode_entry(entry) for entry in entries))
         self._file = SegmentFile(self._open_files, self._path)

@@ -1,11 +1,8 @@
-"""A partition as Jafka keeps it: `<20 digits>.jafka` segments of messages as they were sent, offsets are bytes.
+"""The base class of logs in Jafka's format: `<20 digits>.jafka` segments of raw messages, addressed by byte.
 
-A segment's name is the position of its first byte in the partition; the next one is named by its end, so positions
-never repeat. What is readable ends where was flushed last. Beside the segments lies `jafka.positions`, which knows the
-records of Kafka that stand there.
-
-What all such logs have in common is here. Where one ends after a crash, and what of its flushes is noted down, is up to
-its kind: a topic's only log (`jafka_topic_log`), or a copy of a log in Kafka's format (`jafka_copy`).
+A segment is named after the position of its first byte, and positions never repeat. Only flushed data is readable.
+`jafka.positions` maps positions to Kafka offsets. The subclasses in `topic_log` and `mirror` define recovery and
+indexing.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class JafkaLogSettings:
-    """Jafka's own, by its names: log.file.size and log.flush.interval."""
+    """Jafka's `log.file.size` and `log.flush.interval`."""
 
     file_size_bytes: int = 1 << 30
     flush_messages: int = 500
@@ -43,10 +40,10 @@ class JafkaLogSettings:
 
 
 class JafkaLog(ABC):
-    """One partition's messages, a `flush_work.Flushable`. Lives on the owner's loop; only syncs run elsewhere."""
+    """One partition's messages; a `Flushable`. Everything but syncs runs on the event loop."""
 
     def __init__(self, host: LogHost, directory: str, config: LogConfig, settings: JafkaLogSettings) -> None:
-        """Open what is in `directory`. Raises `OSError`, `KafkaStorageError` where a segment is missing."""
+        """Open the log in `directory`. Raises `OSError`, or `KafkaStorageError` if a segment is missing."""
         self.config = config
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
@@ -60,19 +57,19 @@ class JafkaLog(ABC):
         self._positions = Positions(host.filesystem, host.open_files, directory)
         self._segments = self._find_segments()
         self.readable = self._find_end()
-        """Up to where was flushed, and when."""
+        """The end and time of the last flush."""
         self.next_kafka_offset = self.readable.kafka_offset
-        """The record of Kafka that comes next, behind all that was appended."""
+        """The Kafka offset of the next appended record."""
         self._flushing = self.readable
         self._synced_end = self.end
 
     @abstractmethod
     def _find_end(self) -> Flushed:
-        """Find where the log ends, cutting off what cannot be used. Raises as `__init__`."""
+        """Recover the log and return its end. Raises the same errors as `__init__`."""
 
     @abstractmethod
     def _take_flush(self, reached: Flushed) -> None:
-        """Make readable what was flushed."""
+        """Make flushed data readable."""
 
     def _find_segments(self) -> list[JafkaSegment]:
         filesystem = self._host.filesystem
@@ -80,10 +77,10 @@ class JafkaLog(ABC):
         segments = [self._segment(start, filesystem.size(self._path(start))) for start in starts]
         if not segments:
             segments = [self._make_segment(self._positions.last.position if self._positions else 0)]
-        return self._without_unnoted(segments)
+        return self._drop_after_gap(segments)
 
-    def _without_unnoted(self, segments: list[JafkaSegment]) -> list[JafkaSegment]:
-        """Drop what a crash left behind a gap: the name of a new segment may outlive what was not synced before it."""
+    def _drop_after_gap(self, segments: list[JafkaSegment]) -> list[JafkaSegment]:
+        """Delete unindexed segments after a gap: a new file can survive a crash that loses earlier unsynced data."""
         for index in range(1, len(segments)):
             if segments[index - 1].end != segments[index].start:
                 if not self._positions or segments[index].start <= self._positions.last.position:
@@ -108,20 +105,20 @@ class JafkaLog(ABC):
         return segment
 
     def _cut(self, end: int) -> None:
-        """Cut off everything behind a position of the log."""
+        """Truncate the log to a position."""
         while len(self._segments) > 1 and self._segments[-1].start > end:
             self._remove(self._segments.pop())
         last = self._segments[-1]
         if last.end > end:
             last.file.get().truncate(end - last.start)
             last.size = end - last.start
-            if self._host.syncs_appends:  # else what is appended next could be lost with what stood here before
+            if self._host.syncs_appends:  # otherwise a crash could mix old and new data
                 last.file.get().sync()
         self._positions.cut(end)
         self._sync_names()
 
     def _sync_names(self) -> None:
-        """Have no file come back that was removed, and none go that is there."""
+        """Make file creations and deletions durable."""
         if self._host.syncs_appends:
             self._host.filesystem.sync_directory(self._directory)
 
@@ -138,7 +135,7 @@ class JafkaLog(ABC):
 
     @property
     def readable_end(self) -> int:
-        """The position up to which was flushed."""
+        """The end position of the flushed data."""
         return self.readable.position
 
     @property
@@ -146,7 +143,7 @@ class JafkaLog(ABC):
         return sum(segment.size for segment in self._segments)
 
     def append(self, data: bytes | memoryview, count: int, next_kafka_offset: int) -> None:
-        """Append a set of `count` messages; flushed when there are enough of them. Raises `KafkaStorageError`."""
+        """Append `count` messages, flushing at the message threshold. Raises `KafkaStorageError`."""
         if self.failure is not None:
             raise self.failure.with_traceback(None)
         segment = self._segments[-1]
@@ -163,9 +160,9 @@ class JafkaLog(ABC):
             self.flush()
 
     def _undo_append(self, segment: JafkaSegment, error: OSError) -> KafkaStorageError:
-        """Cut off what a failed write may have left, so that the next append may try; else give the log up."""
+        """Truncate a partial write so that appends can be retried. If that fails too, fail the log."""
         failure = KafkaStorageError(f"{segment.path}: append failed: {error.strerror}")
-        if segment.file.is_open:  # else it could not even be opened: nothing was written
+        if segment.file.is_open:  # otherwise opening failed and nothing was written
             try:
                 segment.file.get().truncate(segment.size)
             except OSError:
@@ -173,28 +170,28 @@ class JafkaLog(ABC):
         return failure
 
     def _roll(self) -> None:
-        """Flush, and begin a new segment; where the disk does not let us, the next append tries again."""
+        """Flush and start a new segment. On failure, the next append retries."""
         self.flush()
         try:
             self._segments.append(self._make_segment(self.end))
         except OSError as error:
-            _log.warning("%s: no new segment: %s", self._directory, error)
+            _log.warning("%s: cannot roll a new segment: %s", self._directory, error)
         self._host.schedule_flush(self)
 
     # -- flushing -------------------------------------------------------------------------------------------------
 
     @property
     def has_unread(self) -> bool:
-        """True where messages wait for a flush to be readable."""
+        """True if messages need a flush to become readable."""
         return self.readable.position < self.end
 
     @property
     def has_unflushed(self) -> bool:
-        """True where something is not on the disk."""
+        """True if data or directory entries need a sync."""
         return self._synced_end < self.end or self._has_new_names
 
     def flush(self) -> None:
-        """Make what was appended readable, once it is on the disk where that is wanted."""
+        """Make appended data readable, after a sync if the flush policy requires one."""
         if not self.has_unread or self.failure is not None:
             return
         if self._host.syncs_appends:
@@ -207,7 +204,7 @@ class JafkaLog(ABC):
         return Flushed(self.end, self.next_kafka_offset, self._host.clock.wall_ms())
 
     def begin_flush(self) -> FlushWork:
-        """Lease what a flush has to sync: everything that was appended before this call."""
+        """Lease the files needed to flush everything appended so far."""
         self._unflushed_messages = 0
         self._flushing = self._reached()
         files = [segment.file for segment in self._segments if segment.end > self._synced_end]
@@ -224,7 +221,7 @@ class JafkaLog(ABC):
         return FlushWork(self._host.filesystem, self.end, files)
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
-        """Take note of a flush that ran."""
+        """Handle the result of a flush."""
         work.release()
         if error is not None:
             self.fail_flush(error)
@@ -234,22 +231,19 @@ class JafkaLog(ABC):
                 self._take_flush(self._flushing)
 
     def fail_flush(self, error: BaseException) -> None:
-        """Give the log up: what a failed sync left unwritten, the kernel may have dropped."""
+        """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
         self.fail(KafkaStorageError(f"{self._directory}: flush failed: {error}"))
 
     def fail(self, failure: KafkaStorageError) -> None:
-        """Refuse appends from now on. What is readable stays readable."""
+        """Reject further appends. Reads continue to work."""
         if self.failure is None:
             self.failure = failure
-            _log.error("a log takes no more messages: %s", failure)
+            _log.error("log is read-only until restart: %s", failure)
 
     # -- reading --------------------------------------------------------------------------------------------------
 
     def read(self, position: int, max_bytes: int) -> bytes:
-        """Return bytes from a position on, of one segment.
-
-        Raises `OffsetOutOfRange` outside of what is readable, `KafkaStorageError`.
-        """
+        """Read from one segment. Raises `OffsetOutOfRange` outside the readable range, `KafkaStorageError`."""
         if not self.start <= position <= self.readable_end:
             raise OffsetOutOfRange
         segment = self._segments[self._index_of(position)]
@@ -262,13 +256,13 @@ class JafkaLog(ABC):
             raise KafkaStorageError(f"{segment.path} cannot be read: {error}") from error
 
     def _index_of(self, position: int) -> int:
-        """Which segment holds a position: the newest that begins there or before."""
+        """Return the index of the segment that contains a position."""
         return next(index for index in reversed(range(len(self._segments))) if self._segments[index].start <= position)
 
     def positions_before(self, time_ms: int | None, max_count: int) -> list[int]:
-        """Return starts of segments, and the readable end, that are not younger than a time (None: any), newest first.
+        """Return the segment starts and the readable end at or before `time_ms` (None: all), newest first.
 
-        A segment is as old as the last flush to it. Unlike Jafka, which begins one too far back.
+        A segment's time is that of its last flush. Jafka itself starts one segment too early.
         """
         candidates = [(max(segment.start, self.start), self._age_of(segment)) for segment in self._segments]
         if self._segments[-1].size:
@@ -277,16 +271,16 @@ class JafkaLog(ABC):
         return found[:max_count]
 
     def _age_of(self, segment: JafkaSegment) -> int:
-        """When the segment was flushed to its end, the last flush where it was not yet."""
+        """Return when the segment's end was flushed or, if it was not yet, the time of the last flush."""
         reached = self._positions.reaching(segment.end)
         return self.readable.time_ms if reached is None else reached.time_ms
 
     # -- retention ------------------------------------------------------------------------------------------------
 
     def sweep(self) -> None:
-        """Remove segments that are too old or too many. Positions go on, whatever is removed. Raises `OSError`.
+        """Delete segments by age and size. Raises `OSError`.
 
-        Where `cleanup.policy` is empty nothing goes; what it names otherwise does not matter, as nothing is compacted.
+        These logs are never compacted, so any non-empty `cleanup.policy` means `delete`.
         """
         if not self.config.cleanup_policy:
             return
@@ -294,7 +288,7 @@ class JafkaLog(ABC):
         size = self.size_bytes
         while self._segments[0].end <= self.readable_end:
             oldest = self._segments[0]
-            if not oldest.size or not (self._is_old(oldest, now_ms) or self._is_spare(oldest, size)):
+            if not oldest.size or not (self._is_old(oldest, now_ms) or self._exceeds_size(oldest, size)):
                 return
             if len(self._segments) == 1:
                 self._segments.append(self._make_segment(oldest.end))
@@ -307,12 +301,12 @@ class JafkaLog(ABC):
     def _is_old(self, segment: JafkaSegment, now_ms: int) -> bool:
         return 0 <= self.config.retention_ms < now_ms - self._age_of(segment)
 
-    def _is_spare(self, segment: JafkaSegment, size: int) -> bool:
+    def _exceeds_size(self, segment: JafkaSegment, size: int) -> bool:
         return len(self._segments) > 1 and 0 <= self.config.retention_bytes <= size - segment.size
 
     @abstractmethod
     def _forget_before(self, position: int) -> None:
-        """Have nothing more to do with what stands before the start of a segment, whose file goes after this."""
+        """Drop index data before `position`. Called before the oldest segment is deleted."""
 
     def _remove(self, segment: JafkaSegment) -> None:
         segment.file.retire()
@@ -327,7 +321,7 @@ class JafkaLog(ABC):
         self._positions.close()
 
     def discard(self, error: KafkaStorageError) -> None:
-        """End a log that is being deleted: no flush touches its files any more."""
+        """Close a log that is being deleted, so that no flush touches its files."""
         self.failure = error
         for segment in self._segments:
             segment.file.retire()

@@ -1,7 +1,6 @@
-"""`JafkaLogs`: all logs of Jafka's form on this machine; for topics in Jafka's format, the local `engine.RecordLog`.
+"""All logs in Jafka's format: the `LogFormat` and `engine.RecordLog` of topics with `ottla.format=jafka`.
 
-Where a partition lies, what its settings are and when it goes is `manager`'s to know; here is who has it open. Opened
-are a topic's own log when something is asked of it, and a copy of a log in Kafka's format when a Jafka client asks.
+A topic's log is opened on first use. A mirror of a Kafka-format log is opened when a Jafka client needs it.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
 
-SWEPT_AT_ONCE: Final = 20
+RETENTION_BATCH_SIZE: Final = 20
 _NO_EPOCH: Final = EpochEndOffset(NO_LEADER_EPOCH, NO_OFFSET)
 
 
@@ -79,17 +78,17 @@ class PlacedLogs(RecordLog, Protocol):
 
 
 class JafkaLogs:
-    """Every log of Jafka's form. All methods run on the owner's loop, but for `recover`."""
+    """The open Jafka logs and mirrors. All methods but `recover` run on the event loop."""
 
-    __slots__ = ("_copies", "_host", "_places", "_settings", "_to_be_swept", "_topic_logs")
+    __slots__ = ("_mirrors", "_host", "_places", "_settings", "_retention_queue", "_topic_logs")
 
     def __init__(self, places: PlacedLogs, host: LogHost, settings: JafkaLogSettings) -> None:
         self._places = places
         self._host = host
         self._settings = settings
         self._topic_logs: dict[TopicPartition, JafkaTopicLog] = {}
-        self._copies: dict[TopicPartition, JafkaCopy] = {}
-        self._to_be_swept: deque[TopicPartition] = deque()
+        self._mirrors: dict[TopicPartition, JafkaCopy] = {}
+        self._retention_queue: deque[TopicPartition] = deque()
 
     # ---- logs
 
@@ -113,32 +112,31 @@ class JafkaLogs:
         return log
 
     def beside(self, partition: TopicPartition, kafka_offset: int) -> JafkaCopy:
-        """Return the copy of a log in Kafka's format; a new one begins with the record of `kafka_offset`.
+        """Return the mirror of a Kafka-format log. A new one starts at `kafka_offset`.
 
         Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
         """
-        log = self._copies.get(partition)
+        log = self._mirrors.get(partition)
         if log is None:
             place = self._places.place(partition)
             if self._places.is_moving(partition):
-                raise KafkaStorageError(f"{partition} is moving; a copy in Jafka's form is made when it has arrived")
+                raise KafkaStorageError(f"{partition} is moving; its Jafka mirror can be created after the move")
             self._places.make(partition)
             path = place.directory.partition_path(partition)
             try:
                 log = JafkaCopy(self._host, path, place.config, self._settings, kafka_offset=kafka_offset)
             except OSError as error:
-                raise KafkaStorageError(f"the copy of {partition} cannot be opened: {error}") from error
-            self._copies[partition] = log
+                raise KafkaStorageError(f"the Jafka mirror of {partition} cannot be opened: {error}") from error
+            self._mirrors[partition] = log
         return log
 
     def opened(self) -> Iterator[JafkaLog]:
         yield from self._topic_logs.values()
-        yield from self._copies.values()
+        yield from self._mirrors.values()
 
-    # ---- for the manager
+    # ---- `LogFormat`
 
     def recover(self) -> None:
-        """Check the logs of directories that were not left cleanly. One that cannot be opened raises when asked for."""
         for partition, place in self._places.jafka_places().items():
             if not place.is_clean:
                 try:
@@ -147,51 +145,47 @@ class JafkaLogs:
                     _log.error("%s", error)
 
     def sweep(self) -> None:
-        """Remove what is too old or too much, in all topics' logs and in copies that are used, a few at a time."""
-        if not self._to_be_swept:
-            self._to_be_swept.extend(dict.fromkeys([*self._places.jafka_places(), *self._copies]))
-            self._sweep_some()
+        """Apply retention to all topic logs and open mirrors, a few per event-loop iteration."""
+        if not self._retention_queue:
+            self._retention_queue.extend(dict.fromkeys([*self._places.jafka_places(), *self._mirrors]))
+            self._continue_retention()
 
-    def _sweep_some(self) -> None:
-        for _ in range(min(SWEPT_AT_ONCE, len(self._to_be_swept))):
-            partition = self._to_be_swept.popleft()
+    def _continue_retention(self) -> None:
+        for _ in range(min(RETENTION_BATCH_SIZE, len(self._retention_queue))):
+            partition = self._retention_queue.popleft()
             try:
-                if partition in self._copies:
-                    self._copies[partition].sweep()
+                if partition in self._mirrors:
+                    self._mirrors[partition].sweep()
                 elif self._places.contains(partition) and self._places.place(partition).config.is_jafka:
                     self.of_topic(partition).sweep()
             except (OSError, KafkaError) as error:
                 _log.warning("retention cannot be applied to %s: %s", partition, error)
-        if self._to_be_swept:
-            self._host.offload.call_soon(self._sweep_some)
+        if self._retention_queue:
+            self._host.offload.call_soon(self._continue_retention)
 
     def note_config(self, partition: TopicPartition, config: LogConfig) -> None:
-        """Use these settings of a partition from now on."""
-        for log in (self._topic_logs.get(partition), self._copies.get(partition)):
+        for log in (self._topic_logs.get(partition), self._mirrors.get(partition)):
             if log is not None:
                 log.config = config
 
     def discard(self, partition: TopicPartition) -> None:
-        """End the logs of a partition that is being deleted."""
-        for log in (self._topic_logs.pop(partition, None), self._copies.pop(partition, None)):
+        for log in (self._topic_logs.pop(partition, None), self._mirrors.pop(partition, None)):
             if log is not None:
                 log.discard(KafkaStorageError(f"{partition} was deleted"))
 
     def prepare_close(self) -> None:
-        """Have flushed what is not, on threads. Nothing is swept any more."""
-        self._to_be_swept.clear()
+        self._retention_queue.clear()
         for log in self.opened():
             if log.has_unflushed and log.failure is None:
                 self._host.schedule_flush(log)
 
     def close(self) -> None:
-        """Close all. The data must be flushed already. Raises `OSError`."""
         for log in self.opened():
             log.close()
         self._topic_logs.clear()
-        self._copies.clear()
+        self._mirrors.clear()
 
-    # ---- the engine's `RecordLog`
+    # ---- `RecordLog`
 
     def for_format(self, config: LogConfig) -> RecordLog:
         return self if config.is_jafka else self._places
@@ -222,13 +216,13 @@ class JafkaLogs:
         origin: AppendOrigin = AppendOrigin.CLIENT,
         log_append_time_ms: int = NO_TIMESTAMP_MS,
     ) -> Ticket:
-        """See the engine; raises `UnsupportedForMessageFormat` besides. Epoch and time of an append are not kept."""
+        """Also raises `UnsupportedForMessageFormat`. The leader epoch and append time are not stored."""
         return self.of_topic(partition).append_batch(batch)
 
     def begin_appends(
         self, partition: TopicPartition, batches: Sequence[ValidatedBatch], leader_epoch: int
     ) -> Sequence[Ticket]:
-        """Each is converted for itself."""
+        """Append nothing: each batch must be converted separately."""
         return ()
 
     def read(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> ReadResult:
@@ -243,7 +237,7 @@ class JafkaLogs:
         return ()
 
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
-        """As records have no times, what counts is when they were flushed, see `JafkaTopicLog.find_since`."""
+        """Search by flush time, as records have no timestamps; see `JafkaTopicLog.find_since`."""
         log = self.of_topic(partition)
         if timestamp_ms in (EARLIEST_TIMESTAMP, EARLIEST_LOCAL_TIMESTAMP):
             return TimestampOffset(NO_TIMESTAMP_MS, log.log_start_offset, NO_LEADER_EPOCH)
@@ -261,7 +255,7 @@ class JafkaLogs:
         try:
             return self.of_topic(partition).delete_records(before_offset)
         except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be shortened: {error}") from error
+            raise KafkaStorageError(f"cannot delete records of {partition}: {error}") from error
 
     def truncate_to(self, partition: TopicPartition, offset: int) -> None:
         self.of_topic(partition).truncate_to(offset)

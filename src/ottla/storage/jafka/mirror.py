@@ -1,7 +1,7 @@
-"""`JafkaCopy`: what stands in a log of Kafka's format, once more as Jafka has it, for clients who ask for bytes.
+"""A mirror of a Kafka-format log in Jafka's format, for clients that fetch by byte position.
 
-Every flush is noted, on the disk, too, before anybody reads what it flushed. After a crash everything behind the last
-note is cut off: nobody has seen it, and the records are in Kafka's log.
+Every flush is durably indexed before its data becomes readable. Recovery truncates everything after the last entry: no
+client has seen it, and the records are still in the Kafka log.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from ottla.storage.log.context import LogHost
 
 
 class JafkaCopy(JafkaLog):
-    """A copy of one partition."""
+    """The mirror of one partition."""
 
     def __init__(
         self, host: LogHost, directory: str, config: LogConfig, settings: JafkaLogSettings, *, kafka_offset: int
     ) -> None:
-        """Open the copy, or begin one at position 0 with the Kafka record `kafka_offset`. Raises as `JafkaLog`."""
+        """Open the mirror, or create one whose position 0 is `kafka_offset`. Raises the same errors as `JafkaLog`."""
         self._first_kafka_offset = kafka_offset
         super().__init__(host, directory, config, settings)
 
     def _find_end(self) -> Flushed:
-        """Let the last entry and the last segment end at the same place, the smaller of the two."""
+        """Truncate the index and the last segment to the shorter of the two."""
         positions = self._positions
         end = self._segments[-1].end
         if not positions:
@@ -41,11 +41,11 @@ class JafkaCopy(JafkaLog):
         if self._segments[-1].end != found.position:
             raise KafkaStorageError(f"{self._segments[-1].path} ends at {end}, and the log at {found.position}")
         self._forget_old_entries()
-        self._has_new_names = True  # after a crash, which nobody tells of
+        self._has_new_names = True  # the last shutdown may have been unclean
         return found
 
     def _forget_old_entries(self) -> None:
-        """Keep of the entries those that tell a segment's age, and the last one, if that is few."""
+        """Keep only the entries at segment ends and the last one, if that halves the index."""
         positions = self._positions
         reached = (positions.reaching(segment.end) for segment in self._segments)
         kept = sorted({*(entry for entry in reached if entry is not None), positions.last})
@@ -53,12 +53,12 @@ class JafkaCopy(JafkaLog):
             positions.keep(kept)
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
-        """Have the messages brought to the disk, and after them the note that they are there."""
+        """Sync the messages, then append and sync their index entry."""
         work = super()._new_work(files)
         if self._flushing.position != self._positions.last.position:
-            notes = self._positions.file
+            index_file = self._positions.file
             try:
-                work.add_last(partial(_append_note, notes.lease(), encode_entry(self._flushing)), notes)
+                work.add_last(partial(_append_entry, index_file.lease(), encode_entry(self._flushing)), index_file)
             except OSError:
                 work.release()
                 raise
@@ -68,20 +68,20 @@ class JafkaCopy(JafkaLog):
         if self._host.syncs_appends:
             self._positions.remember(reached)
         else:
-            self._note(reached)
+            self._index(reached)
         self._positions.forget_inner(self._segments[-1].start)
         self.readable = reached
 
-    def _note(self, reached: Flushed) -> None:
+    def _index(self, reached: Flushed) -> None:
         try:
             self._positions.append(reached)
-        except OSError as error:  # the next start would not know of it, and convert anew what somebody has seen
-            self.fail(KafkaStorageError(f"{self._directory}: a flush cannot be noted: {error.strerror}"))
+        except OSError as error:  # a restart would convert again what clients have already read
+            self.fail(KafkaStorageError(f"{self._directory}: cannot write the position index: {error.strerror}"))
 
     def _forget_before(self, position: int) -> None:
-        """The entries tell ages only, and the next start drops those that tell none."""
+        """Do nothing: the next startup drops obsolete entries."""
 
 
-def _append_note(file: File, entry: bytes) -> None:
+def _append_entry(file: File, entry: bytes) -> None:
     file.append(entry)
     file.sync()

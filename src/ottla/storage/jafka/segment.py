@@ -1,4 +1,4 @@
-"""A segment of a log in Jafka's form: a file of messages, nothing around them, named by the place of its first byte."""
+"""A Jafka segment: a file of raw messages, named after the position of its first byte."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ def segment_path(directory: str, start: int) -> str:
 def walk_file(
     open_file: Callable[[], File], position: int, limit: int, step: Callable[[bytes], Walked]
 ) -> Iterator[Walked]:
-    """Walk the messages of a file piece by piece, from a position on; yields how far each step came, and where that is.
+    """Scan a file's messages in chunks from `position`, yielding each step's result and end position.
 
-    `open_file` is called whenever something is to be read. Ends where a step is over, at `limit`, or before a message
-    that is cut there. Raises what a step raises.
+    `open_file` is called for each read. The scan ends when a step finishes, at `limit`, or before an incomplete
+    message. Exceptions from `step` propagate.
     """
     size = READ_BYTES
     while position < limit:
@@ -59,7 +59,7 @@ def walk_file(
             yield walked._replace(end=position)
             if walked.is_over:
                 return
-        else:  # the message is larger than what was read, or cut
+        else:  # the message exceeds the chunk or is incomplete
             size = entry_size(data) if len(data) >= SIZE_BYTES else 0
             if not len(data) < size <= limit - position:
                 return

@@ -1,17 +1,15 @@
-"""`JafkaTopicLog`: the only log of a partition whose topic is in Jafka's format, and the records of Kafka in it.
+"""The log of a partition stored in Jafka's format, with Kafka offsets mapped onto it.
 
-A record's offset is its number in the partition, counted from 0: each plain message is one record, a compressed one as
-many as are in it. `jafka.positions` has a number every so many bytes and at each segment's end; what is in between is
-counted. Only the first entry, where the log starts, cannot be found out anew: without the file the numbers begin at 0
-with the oldest message that is there.
+Offsets count records from 0, including those inside compressed messages. `jafka.positions` stores an offset at
+intervals and at each segment end; the rest are counted. Only its first entry, the log start, cannot be rebuilt: without
+the file, the oldest message gets offset 0.
 
-Records have a value and nothing else: no key, no headers, no time (-1), no leader epoch. What Kafka's producers send is
-appended as plain messages; what has more than a value and a time is refused. Who asks for a time is told what was
-flushed since.
+Records have only a value: no key, headers, timestamp or leader epoch. Kafka batches are appended as uncompressed
+messages and rejected if they carry more than values and timestamps. Timestamp lookups use flush times.
 
-After an unclean stop the last segment is checked, as Jafka does, and all that was not noted; the log is cut where it is
-damaged. Of a log that Jafka's own server wrote, older segments are not cut: the records behind the damage are passed
-over up to the next segment, and Jafka's clients are served the bytes.
+After an unclean shutdown, the last segment and all unindexed data are validated and truncated at the first corruption.
+Older segments written by a Jafka server are not truncated: Kafka clients skip to the next segment, and Jafka clients
+get the bytes.
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ _log = logging.getLogger(__name__)
 
 ENTRY_EVERY_BYTES: Final = 16 * 1024
 READ_BYTES: Final = 1024 * 1024
-"""What one read makes at most, whatever is asked, as each record costs time; it is what consumers ask by default."""
+"""Limits one read, because every record is converted. Equals the consumer's default fetch size."""
 _EMPTY_READ: Final = ReadResult((), 0)
 
 
@@ -66,21 +64,21 @@ class JafkaTopicLog(JafkaLog):
         """Open the log; without `is_clean` its last segment is checked. Raises as `JafkaLog`."""
         self.partition = partition
         self.cut_bytes = 0
-        """What had to be cut off the end."""
+        """Bytes that recovery truncated."""
         self._is_clean = is_clean
         self._is_foreign = False
-        """True where nobody has counted the records yet."""
+        """True if the log has no position index yet."""
         self._pending: deque[Ticket] = deque()
         self._last_read: Flushed | None = None
-        """Where a reader stopped, who will usually go on from there."""
+        """Where the last read ended; the next usually continues there."""
         self._ends: deque[Flushed] = deque()
-        """Ends of segments that are not noted yet."""
+        """Segment ends that are not indexed yet."""
         if host.filesystem.exists(f"{directory}/{MARK}"):
             paths = [(start, segment_path(directory, start)) for start in find_starts(host.filesystem, directory)]
             write_anew(host.filesystem, directory, paths)
         super().__init__(host, directory, config, settings)
 
-    # -- where it starts and ends ---------------------------------------------------------------------------------
+    # ---- offsets and recovery
 
     @property
     def start(self) -> int:
@@ -100,11 +98,11 @@ class JafkaTopicLog(JafkaLog):
         if self._is_foreign:
             self._positions.begin_at(Flushed(first.start, 0, self._host.filesystem.modified_ms(first.path)))
         if self._positions[0].position > last.end:
-            raise KafkaStorageError(f"{last.path} ends at {last.end}, and the log starts behind it")
+            raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
             self._positions.begin_at(self._find_start(first))
         self._positions.cut(last.end if self._is_clean else last.start)
-        if self._is_to_be_synced:
+        if self._needs_sync:
             self._sync_names()
         known = self._positions.last
         for segment in list(self._segments):
@@ -113,12 +111,12 @@ class JafkaTopicLog(JafkaLog):
         return known
 
     @property
-    def _is_to_be_synced(self) -> bool:
-        """True where a log is opened after a crash: what is found is noted, and may not be on the disk yet."""
+    def _needs_sync(self) -> bool:
+        """True after a crash: data must be synced before it is indexed."""
         return not self._is_clean and self._host.syncs_appends
 
     def _find_start(self, first: JafkaSegment) -> Flushed:
-        """Return where a log starts whose oldest segments were removed by somebody else: Jafka's own server, say."""
+        """Return the start of a log whose oldest segments were deleted externally, for example by a Jafka server."""
         known = self._positions.reaching(first.start)
         if known is None:
             return self._positions.last._replace(position=first.start)
@@ -126,9 +124,9 @@ class JafkaTopicLog(JafkaLog):
         return Flushed(first.start, known.kafka_offset - count, known.time_ms)
 
     def _count_from(self, known: Flushed, segment: JafkaSegment) -> Flushed:
-        """Count the records of a segment behind what is known, noting where they stand; returns its end."""
+        """Count and index a segment's records after `known`. Returns the segment's end."""
         time_ms = self._host.filesystem.modified_ms(segment.path)
-        if self._is_to_be_synced:
+        if self._needs_sync:
             segment.file.get().sync()
         position, kafka_offset = known.position, known.kafka_offset
         with suppress(CorruptMessage, InvalidRecord):
@@ -137,26 +135,26 @@ class JafkaTopicLog(JafkaLog):
                 if position >= self._positions.last.position + ENTRY_EVERY_BYTES:
                     self._positions.append(Flushed(position, kafka_offset, time_ms))
         if position < segment.end:
-            self._meet_damage(segment, position)
+            self._handle_corruption(segment, position)
         reached = Flushed(segment.end, kafka_offset, time_ms)
         self._positions.append(reached)
         return reached
 
-    def _meet_damage(self, segment: JafkaSegment, position: int) -> None:
-        """Cut the log at what is no message, or pass it over, see above."""
+    def _handle_corruption(self, segment: JafkaSegment, position: int) -> None:
+        """Truncate or skip corrupt data, as the module docstring describes."""
         is_ours = not self._is_clean and not self._is_foreign
         if is_ours or segment is self._segments[-1]:
             self.cut_bytes = self.end - position
-            _log.warning("%s: %d bytes from %d on are cut off", segment.path, self.cut_bytes, position)
+            _log.warning("%s: truncating %d bytes from position %d", segment.path, self.cut_bytes, position)
             self._cut(position)
         else:
-            _log.error("%s is damaged: its last %d bytes are passed over", segment.path, segment.end - position)
+            _log.error("%s is corrupt: skipping its last %d bytes", segment.path, segment.end - position)
 
     def _count(self, segment: JafkaSegment, position: int, limit: int) -> Iterator[Walked]:
-        """Count the records between two places of a segment, see `jafka_log.walk_file`."""
+        """Count the records between two positions; see `segment.walk_file`."""
         return walk_file(segment.file.get, position - segment.start, limit - segment.start, count_records)
 
-    # -- flushing -------------------------------------------------------------------------------------------------
+    # ---- flushing
 
     def _roll(self) -> None:
         self._ends.append(self._reached())
@@ -165,19 +163,19 @@ class JafkaTopicLog(JafkaLog):
     def _take_flush(self, reached: Flushed) -> None:
         self.readable = reached
         while self._ends and self._ends[0].position <= reached.position:
-            self._note(self._ends.popleft())
+            self._index(self._ends.popleft())
         if reached.position >= self._positions.last.position + ENTRY_EVERY_BYTES:
-            self._note(reached)
+            self._index(reached)
         if self._host.on_advance is not None:
             self._host.on_advance(self.partition)
         while self._pending and self._pending[0].last_offset < reached.kafka_offset:
             self._pending.popleft().settle(None)
 
-    def _note(self, reached: Flushed) -> None:
+    def _index(self, reached: Flushed) -> None:
         try:
             self._positions.append(reached)
-        except OSError as error:  # the next start counts what it does not know
-            _log.warning("%s: a position cannot be noted: %s", self._directory, error)
+        except OSError as error:  # the next startup rebuilds missing entries
+            _log.warning("%s: cannot write the position index: %s", self._directory, error)
 
     def fail_flush(self, error: BaseException) -> None:
         if self.failure is None:
@@ -192,12 +190,12 @@ class JafkaTopicLog(JafkaLog):
         while self._pending:
             self._pending.popleft().settle(error)
 
-    # -- for Kafka's clients --------------------------------------------------------------------------------------
+    # ---- Kafka clients
 
     def append_batch(self, batch: bytearray | memoryview) -> Ticket:
-        """Append the values of a batch as plain messages, and have them flushed.
+        """Append a batch's values as uncompressed messages and schedule a flush.
 
-        Raises `UnsupportedForMessageFormat` for what they cannot say, `KafkaStorageError`.
+        Raises `UnsupportedForMessageFormat` for data that the format cannot store, `KafkaStorageError`.
         """
         values = values_of(RecordBatch(batch))
         base_offset = self.next_kafka_offset
@@ -212,7 +210,7 @@ class JafkaTopicLog(JafkaLog):
         return ticket
 
     def read_records(self, offset: int, limit: ReadLimit) -> ReadResult:
-        """Make a batch of the records from `offset` on, of `READ_BYTES` at most, see `engine.RecordLog.read`.
+        """Convert up to `READ_BYTES` of records from `offset` into a batch; see `engine.RecordLog.read`.
 
         Raises `OffsetOutOfRange`, `CorruptMessage`, `OSError`.
         """
@@ -232,7 +230,7 @@ class JafkaTopicLog(JafkaLog):
         try:
             self._last_read = self._walk(offset, fill)
         except KafkaError:
-            if not batch.count:  # else it is told to whoever begins with it
+            if not batch.count:  # otherwise the next read reports it
                 raise
         if not batch.count:
             return _EMPTY_READ
@@ -240,10 +238,10 @@ class JafkaTopicLog(JafkaLog):
         return ReadResult((data,), len(data), is_behind=offset + batch.count < up_to)
 
     def find_since(self, time_ms: int) -> TimestampOffset | None:
-        """Return the first record that may have been flushed at a time or later, and when it was at the latest.
+        """Return the first record that may have been flushed at or after `time_ms`, with its latest possible time.
 
-        Times are noted with places, every so many bytes: a few older records may come along, and none is left out. What
-        somebody else wrote is as old as the last change of its file.
+        The index is sparse, so a few older records may be included, but none is missed. Data written by a Jafka server
+        has its file's modification time.
         """
         segment = next((segment for segment in self._segments if self._age_of(segment) >= time_ms), None)
         if segment is None:
@@ -260,88 +258,88 @@ class JafkaTopicLog(JafkaLog):
         return TimestampOffset(reached.time_ms, before.kafka_offset, NO_LEADER_EPOCH)
 
     def _walk(self, offset: int, step: Callable[[bytes, int], Walked]) -> Flushed:
-        """Walk messages until a step is over, from one on that does not stand behind a record; returns where that was.
+        """Scan messages from a position at or before `offset` until `step` finishes, and return where it did.
 
-        A step gets bytes and the number of the first record in them. Raises `CorruptMessage` and the like at damage
-        that was not known when the log was opened.
+        `step` receives bytes and the offset of their first record. Raises `CorruptMessage` or a similar error for
+        corruption that recovery did not find.
         """
-        place = self._positions.at_offset(offset)
-        if self._last_read is not None and place.kafka_offset <= self._last_read.kafka_offset <= offset:
-            place = self._last_read
-        for segment in self._segments[self._index_of(place.position) :]:
+        cursor = self._positions.at_offset(offset)
+        if self._last_read is not None and cursor.kafka_offset <= self._last_read.kafka_offset <= offset:
+            cursor = self._last_read
+        for segment in self._segments[self._index_of(cursor.position) :]:
             limit = min(segment.end, self.readable.position)
-            damage: KafkaError = CorruptMessage(f"{segment.path} is cut")
+            damage: KafkaError = CorruptMessage(f"{segment.path} is truncated")
             try:
-                for reached, is_over in self._steps(segment, place, limit, step):
-                    place = reached
+                for reached, is_over in self._steps(segment, cursor, limit, step):
+                    cursor = reached
                     if is_over:
-                        return place
+                        return cursor
             except KafkaError as error:
                 damage = error
-            if place.position < limit:
-                if self._positions.at_position(limit)[:2] != (limit, place.kafka_offset):
+            if cursor.position < limit:
+                if self._positions.at_position(limit)[:2] != (limit, cursor.kafka_offset):
                     raise damage
-                place = place._replace(position=limit)
-        return place
+                cursor = cursor._replace(position=limit)
+        return cursor
 
     def _steps(
-        self, segment: JafkaSegment, place: Flushed, limit: int, step: Callable[[bytes, int], Walked]
+        self, segment: JafkaSegment, cursor: Flushed, limit: int, step: Callable[[bytes, int], Walked]
     ) -> Iterator[tuple[Flushed, bool]]:
-        """Yield where each step in a segment came to, and whether it is over."""
+        """Yield the position after each step in a segment, and whether the scan is finished."""
         start = segment.start
 
         def next_step(data: bytes) -> Walked:
-            return step(data, place.kafka_offset)
+            return step(data, cursor.kafka_offset)
 
-        for walked in walk_file(segment.file.get, place.position - start, limit - start, next_step):
-            place = Flushed(start + walked.end, place.kafka_offset + walked.records, place.time_ms)
-            yield place, walked.is_over
+        for walked in walk_file(segment.file.get, cursor.position - start, limit - start, next_step):
+            cursor = Flushed(start + walked.end, cursor.kafka_offset + walked.records, cursor.time_ms)
+            yield cursor, walked.is_over
 
-    # -- cutting --------------------------------------------------------------------------------------------------
+    # ---- deletion and truncation
 
     def delete_records(self, before_offset: int) -> int:
-        """Let records below an offset go, all of a compressed set or none; returns the log's new start.
+        """Advance the log start offset, rounded down to a message boundary, and return it.
 
         Raises `OffsetOutOfRange` above the high watermark, `OSError`.
         """
         if not 0 <= before_offset <= self.readable.kafka_offset:
-            raise OffsetOutOfRange(f"records of {self.partition} before {before_offset} cannot go")
+            raise OffsetOutOfRange(f"cannot delete records of {self.partition} before {before_offset}: " f"the high watermark is {self.readable.kafka_offset}")
         if before_offset > self.log_start_offset:
-            self._positions.begin_at(self._place_of(before_offset))
+            self._positions.begin_at(self._position_of(before_offset))
             while len(self._segments) > 1 and self._segments[0].end <= self.start:
                 self._remove(self._segments.pop(0))
                 self._sync_names()
         return self.log_start_offset
 
     def truncate_to(self, offset: int) -> None:
-        """Cut off the records from an offset on, all of a compressed set; appends that wait for a flush fail."""
+        """Truncate from the message that contains `offset`, and fail pending appends."""
         if offset >= self.next_kafka_offset:
             return
         self._settle_pending(KafkaStorageError(f"{self.partition} was truncated to {offset}"))
-        place = self._place_of(max(offset, self.log_start_offset))
-        self._cut(place.position)
+        cursor = self._position_of(max(offset, self.log_start_offset))
+        self._cut(cursor.position)
         self._last_read = None
-        self._synced_end = min(self._synced_end, place.position)
-        self.next_kafka_offset = place.kafka_offset
-        self.readable = self._flushing = min(self.readable, place)
+        self._synced_end = min(self._synced_end, cursor.position)
+        self.next_kafka_offset = cursor.kafka_offset
+        self.readable = self._flushing = min(self.readable, cursor)
 
-    def _place_of(self, offset: int) -> Flushed:
-        """Return where the message stands that holds a record, the end for the one that comes next."""
+    def _position_of(self, offset: int) -> Flushed:
+        """Return the position of the message that contains `offset`, or the readable end."""
         if offset >= self.readable.kafka_offset:
             return self.readable
         return self._walk(offset, lambda data, kafka_offset: count_records(data, offset - kafka_offset))
 
     def _forget_before(self, position: int) -> None:
-        """Have the log start at the end of the segment that goes."""
+        """Advance the log start to the end of the segment being deleted."""
         found = self._positions.at_position(position)
-        if found.position < position:  # it could not be noted
+        if found.position < position:  # its index entry could not be written
             count = sum(walked.records for walked in self._count(self._segments[0], found.position, position))
             found = Flushed(position, found.kafka_offset + count, found.time_ms)
         self._positions.begin_at(found)
 
     def close(self) -> None:
         if self.failure is None:
-            self._note(self.readable)
+            self._index(self.readable)
         super().close()
 
     def discard(self, error: KafkaStorageError) -> None:

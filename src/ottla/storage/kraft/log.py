@@ -1,21 +1,17 @@
-"""`__cluster_metadata-0`: the cluster's metadata as a KRaft log with snapshots, in Kafka's files.
+"""`__cluster_metadata-0`: the KRaft metadata log.
 
-The log itself is a `PartitionLog` like any other; here is what makes it KRaft's: `quorum-state`, leader-change records
-and snapshots. Serves the state store's shard (`__cluster_metadata`, 0). What records mean is the broker's business:
-they come and go as bytes, control bodies too.
-
+This adds `quorum-state`, leader-change records and snapshots to a `PartitionLog`. Records are opaque bytes here.
 Invariants:
 
-1. An epoch is stored in `quorum-state` before anything is appended in it, so no epoch is used twice.
-2. The first batch of every epoch is a leader-change control batch; the first of all names the voters, too.
-3. A snapshot appears whole or not at all, and only after the log up to it is synced.
-4. The newest snapshot stays, and the log from its end on. Records before it are not read again. Older snapshots go by
-   age and size (`metadata.max.retention.*`), and whole segments with them that lie before the oldest that stays.
-5. After an unclean stop only what was never acknowledged is cut: what lies above `metadata_recovery_point`, or, where
-   that is not known (Kafka wrote last), a torn last write. Any other damage is refused. Other partitions lose records
-   by it; here whole topics would be gone, and their files stray.
-6. `check` and `load` change nothing: what they refuse stays as it is.
-7. What was found about the quorum's voters is carried byte for byte into the snapshots that we write.
+* An epoch is stored in `quorum-state` before its first append, so no epoch is reused.
+* Every epoch begins with a leader-change control batch. The very first also lists the voters.
+* A snapshot appears atomically, and only after the log up to it is synced.
+* The latest snapshot and the log after it are kept; earlier records are never read. Older snapshots, and the segments
+  before the oldest remaining one, expire by `metadata.max.retention.*`.
+* Recovery truncates only unacknowledged data: anything above the `recovery_point` or, if Kafka wrote last, a torn final
+  write. Other corruption fails startup, because truncating would lose whole topics.
+* `check` and `load` modify nothing.
+* Voter records are copied unchanged into new snapshots.
 """
 
 from __future__ import annotations
@@ -54,13 +50,13 @@ _log = logging.getLogger(__name__)
 METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
 METADATA_PARTITION: Final = TopicPartition(METADATA_TOPIC, 0)
 RESERVE_BYTES: Final = 64 * 1024
-"""Room for some hundreds of deletions."""
+"""Enough for a few hundred topic deletions."""
 
 
 def metadata_log_config(
     *, segment_bytes: int, segment_ms: int, retention_bytes: int = -1, retention_ms: int = -1
 ) -> LogConfig:
-    """Settings of the metadata log. Its retention is for snapshots, and for the log only behind them; -1: no limit."""
+    """Return the metadata log's settings. Retention applies to snapshots and the log before them; -1 is unlimited."""
     return LogConfig(
         segment_bytes=segment_bytes,
         segment_ms=segment_ms,
@@ -73,23 +69,23 @@ def metadata_log_config(
 def find_metadata_directory(
     directories: Sequence[LogDirectory], filesystem: FileSystem, wanted: str | None = None
 ) -> LogDirectory:
-    """Return the directory that has the metadata, or shall have it: the one of path `wanted`, else the first.
+    """Return the directory with the metadata log or, for a new cluster, `wanted` or else the first.
 
-    Raises `DirectoryError` when several have it, or another than the wanted one.
+    Raises `DirectoryError` if several have one, or if it is not in `wanted`.
     """
-    having = [found for found in directories if filesystem.exists(found.partition_path(METADATA_PARTITION))]
-    if len(having) > 1:
-        paths = " and ".join(directory.path for directory in having)
-        raise DirectoryError(f"{paths} both hold a metadata log; only one can be right")
-    if having and wanted not in (None, having[0].path):
-        raise DirectoryError(f"{having[0].path} holds the metadata log; metadata.log.dir is {wanted}")
-    return having[0] if having else next((one for one in directories if one.path == wanted), directories[0])
+    candidates = [found for found in directories if filesystem.exists(found.partition_path(METADATA_PARTITION))]
+    if len(candidates) > 1:
+        paths = " and ".join(directory.path for directory in candidates)
+        raise DirectoryError(f"{paths} both hold a metadata log; remove the stale one")
+    if candidates and wanted not in (None, candidates[0].path):
+        raise DirectoryError(f"{candidates[0].path} holds the metadata log; metadata.log.dir is {wanted}")
+    return candidates[0] if candidates else next((one for one in directories if one.path == wanted), directories[0])
 
 
 class MetadataLog:
-    """The local state store of the metadata shard.
+    """The local `StateStore` of the metadata shard.
 
-    `format` it when it is new, `check`, `load`, `open`, `become_leader`, append.
+    Call `format` if it is new, then `check`, `load`, `open` and `become_leader` before appending.
     """
 
     __slots__ = (
@@ -124,7 +120,7 @@ class MetadataLog:
         node_id: int,
         control: ControlBodies,
     ) -> None:
-        """`control` is what control records say in this run. The manager must have loaded its directories."""
+        """`control` supplies the control records' values. The manager must have scanned its directories."""
         self._manager = manager
         self.directory = directory
         self._filesystem = filesystem
@@ -136,15 +132,15 @@ class MetadataLog:
         self._recovery_point = MetadataRecoveryPoint(filesystem, self._path)
         self._segments = MetadataSegments(filesystem, self._path)
         self._damage: Damage | None = None
-        """Where the log ends that `open` will make of the files, if that is before their end."""
+        """Where `open` will truncate the log, if anywhere."""
         self._is_checked = False
         self._loaded_end: int | None = None
-        """Offset behind the last record that was loaded."""
+        """The offset after the last loaded record."""
         self._opened: PartitionLog | None = None
         self._last_timestamp_ms = -1
         self._leader_epoch = 0
         self._reserved_in: Segment | None = None
-        """The segment for whose growth there is a reserve on the disk, up to `_reserved_bytes`."""
+        """The segment that is preallocated up to `_reserved_bytes`."""
         self._reserved_bytes = 0
         self.record_bytes_since_snapshot = 0
 
@@ -175,7 +171,7 @@ class MetadataLog:
 
     @property
     def is_formatted(self) -> bool:
-        """False for a directory in which no metadata was ever kept. Records alone will do: some write nothing else."""
+        """True if the directory has a snapshot, quorum state or records. Some tools write only records."""
         return (
             bool(self._snapshots.find_all())
             or self._filesystem.exists(self._quorum_state_path)
@@ -194,9 +190,9 @@ class MetadataLog:
     # -- format and start -----------------------------------------------------------------------------------------
 
     def format(self, records: Iterator[StateRecord], *, kraft_version: bytes, voters: bytes) -> None:
-        """Begin a new directory with a snapshot at offset 0, as Kafka's format does.
+        """Write the bootstrap snapshot at offset 0, as `kafka-storage format` does.
 
-        Raises `DirectoryError` where partitions are there already, `OSError`.
+        Raises `DirectoryError` if partitions already exist, `OSError`.
         """
         self._check_no_partitions()
         self._snapshots.voters = {KRAFT_VERSION: kraft_version, KRAFT_VOTERS: voters}
@@ -205,10 +201,12 @@ class MetadataLog:
         self._snapshots.write(SnapshotId(0, 0), records, contained_ms=now_ms, now_ms=now_ms)
 
     def check(self) -> None:
-        """Find out whether the log can be opened and loaded. Nothing is changed.
+        """Verify that the log can be loaded, without modifying it.
 
-        Raises `KafkaStorageError` where it is damaged, `DirectoryError` where it is gone and partitions are there,
-        `CorruptQuorumState`.
+        Raises:
+            KafkaStorageError: The log is corrupt.
+            DirectoryError: The log is missing although partitions exist.
+            CorruptQuorumState: `quorum-state` is invalid.
         """
         read_quorum_state(self._filesystem, self._quorum_state_path)
         if not self.directory.was_clean:
@@ -218,28 +216,25 @@ class MetadataLog:
         self._is_checked = True
 
     def open(self, config: LogConfig) -> None:
-        """Open the log, making an empty one where there is none.
-
-        Raises as `check` does.
-        """
+        """Open or create the log. Raises the same errors as `check`."""
         if not self._is_checked:
             self.check()
         self._snapshots.remove_unfinished()
         snapshots = self._snapshots.find_all()
         start = snapshots[-1].end_offset if snapshots else 0
         self._opened = self._manager.open_metadata_log(self.directory, config, start)
-        self._damage = None  # it was cut off
+        self._damage = None  # recovery truncated it
         if self._loaded_end not in (None, self.next_offset):
             raise KafkaStorageError(
-                f"{self._path} ends at offset {self.next_offset}, and what was loaded at {self._loaded_end}"
+                f"{self._path} ends at offset {self.next_offset} (expected {self._loaded_end}, as loaded)"
             )
         if self.next_offset == 0:
             self._check_no_partitions()
 
     def become_leader(self) -> int:
-        """Begin a new epoch, which is returned: remember it, then append its leader-change record.
+        """Persist and return a new epoch, and append its leader-change record. Call `load` first.
 
-        Everything must have been loaded. Raises `CorruptQuorumState`, `KafkaStorageError`, `OSError`.
+        Raises `CorruptQuorumState`, `KafkaStorageError`, `OSError`.
         """
         known = read_quorum_state(self._filesystem, self._quorum_state_path)
         state = QuorumState(data_version=1 if self._snapshots.voters else 0) if known is None else known
@@ -255,7 +250,7 @@ class MetadataLog:
         return self._leader_epoch
 
     def _check_no_partitions(self) -> None:
-        """A deleted metadata log is not begun anew while partitions are there: their topics would be forgotten."""
+        """Refuse to recreate a lost metadata log while partitions exist: their topics would be lost."""
         count = self._manager.count_logs_of_topics()
         if count:
             raise DirectoryError(
@@ -264,27 +259,27 @@ class MetadataLog:
             )
 
     def _check_damage(self) -> None:
-        """Look for damage that the repair of a torn log must not take for its end. Raises `KafkaStorageError`."""
+        """Raise `KafkaStorageError` for corruption that recovery would mistake for a torn tail."""
         point = self._find_recovery_point()
         snapshots = self._snapshots.find_all()
         good = self._segments.find_good_part()
         end = max(good.end_offset, snapshots[-1].end_offset if snapshots else 0)
         found: str | None = None
         if good.damage is not None:
-            found = f"{self._segments.path(good.damage.base_offset)} is damaged at byte {good.damage.position}"
+            found = f"{self._segments.path(good.damage.base_offset)} is corrupt at byte {good.damage.position}"
             if point is None and good.damage.is_inside:
                 raise KafkaStorageError(f"{found}, before its end")
         if point is not None and end < point.offset:
             raise KafkaStorageError(
-                f"{found or self._path + ' is short'}: it has records up to offset {end}, and those up to "
+                f"{found or self._path + ' is truncated'}: it has records up to offset {end}, and those up to "
                 f"{point.offset} were on disk; restore them"
             )
         if found is not None:
-            _log.warning("%s: offset %d and what follows goes, of which nothing was acknowledged", found, end)
+            _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
         self._damage = good.damage
 
     def _find_recovery_point(self) -> RecoveryPoint | None:
-        """Return up to where the log was on disk, None where another broker has written since that was noted."""
+        """Return the recovery point, or None if another broker has written to the log since."""
         point = self._recovery_point.read()
         state = read_quorum_state(self._filesystem, self._quorum_state_path)
         return point if point is not None and state is not None and state.leader_epoch == point.leader_epoch else None
@@ -292,9 +287,9 @@ class MetadataLog:
     # -- the state store ------------------------------------------------------------------------------------------
 
     def load(self, shard: Shard) -> Iterator[StateBatch]:
-        """Yield the newest snapshot and everything after it, from the files: the log need not be open.
+        """Yield the latest snapshot and all later batches. The log need not be open.
 
-        Raises `KafkaStorageError` for a missing or bad part.
+        Raises `KafkaStorageError` for missing or corrupt data.
         """
         _check_shard(shard)
         snapshots = self._snapshots.find_all()
@@ -304,7 +299,7 @@ class MetadataLog:
             yield from self._state_batches(self._snapshots.read(snapshots[-1]))
         first = next(iter(self._segments.base_offsets()), start)
         if start < first:
-            raise KafkaStorageError(f"{self._path}: the log starts at offset {first}, and what was before is gone")
+            raise KafkaStorageError(f"{self._path}: the log starts at offset {first}, expected at most {start}")
         yield from self._load_log(start)
 
     def _load_log(self, offset: int) -> Iterator[StateBatch]:
@@ -342,10 +337,10 @@ class MetadataLog:
         return ticket
 
     def has_room(self) -> bool:
-        """Keep a reserve on the disk for the log's next records; False when there is no room to keep it filled.
+        """Preallocate space for the next records. Returns False if the disk is too full for that.
 
-        A topic can be deleted by it when the disk is full, which needs a record. Where files cannot have a reserve, and
-        before this is called, there is none.
+        The reserve lets topics be deleted on a full disk. There is none before the first call, or on file systems
+        without preallocation.
         """
         active = self._log.active
         if self._reserved_in is active and self._reserved_bytes - active.size_bytes >= RESERVE_BYTES // 2:
@@ -359,7 +354,7 @@ class MetadataLog:
         return True
 
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
-        """Store the state as of the log's end. Raises `OSError`; when the log cannot be synced, it takes no more."""
+        """Store the state as of the log end. Raises `OSError`; a failed sync also fails the log."""
         _check_shard(shard)
         self._sync_log()
         self._snapshots.write(
@@ -378,12 +373,12 @@ class MetadataLog:
         try:
             for segment in self._log.segments[-2:]:  # older ones were synced since they were rolled
                 segment.file.get().sync()
-        except OSError as error:  # the next sync would say that all is well
+        except OSError as error:  # a retry would wrongly succeed
             self._log.fail_flush(error)
             raise
 
     def _remove_old(self) -> None:
-        """Remove snapshots by age and size, oldest first, and the segments before those that stay, as Kafka does."""
+        """Delete the oldest snapshots by age and size, and the segments before the remaining ones, as Kafka does."""
         snapshots = self._snapshots.find_all()
         size_bytes = self._log.size_bytes + sum(map(self._snapshots.size, snapshots))
         config, now_ms = self._log.config, self._clock.wall_ms()
@@ -398,12 +393,12 @@ class MetadataLog:
             size_bytes -= self._remove_segments_before(snapshots[0].end_offset)
 
     def _remove_segments_before(self, offset: int) -> int:
-        """Remove the segments that lie wholly below an offset; returns their bytes."""
+        """Delete the segments entirely below an offset and return their size."""
         segments = self._log.segments
         count = sum(following.base_offset <= offset for following in segments[1:])
         taken = self._log.take_oldest(count) if count else []
         for segment in taken:
-            for path in reversed(segment.all_paths()):  # the log last: without it the others would lie there for good
+            for path in reversed(segment.all_paths()):  # the log file last, or a crash would orphan the others
                 self._filesystem.remove(path)
         return sum(segment.size_bytes for segment in taken)
 

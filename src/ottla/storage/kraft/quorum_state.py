@@ -1,7 +1,7 @@
-"""`quorum-state`: the small file in which a KRaft node remembers its leader epoch, so that epochs never repeat.
+"""`quorum-state`: the file in which a KRaft node persists its leader epoch, so that epochs never repeat.
 
-One line of JSON without a newline at its end. Version 1 is written since KIP-853 (a cluster whose voters stand in its
-log); version 0 is what older clusters have, and is kept where it is found.
+It is one line of JSON without a trailing newline. Clusters with voters in their log (KIP-853) use version 1. An
+existing version 0 file keeps its version.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ NO_NODE: Final = -1
 
 
 class CorruptQuorumState(ValueError):
-    """The file is there and makes no sense. Kafka exits on it, and so do we: guessing an epoch could repeat one."""
+    """The file is invalid. As in Kafka, startup fails: a guessed epoch could be a reused one."""
 
 
 class QuorumState(NamedTuple):
-    """Who leads, in which epoch, and whom we voted for. Epoch 0 and no leader before the first election."""
+    """The leader, its epoch and this node's vote. Before the first election there is epoch 0 and no leader."""
 
     leader_id: int = NO_NODE
     leader_epoch: int = 0
@@ -43,7 +43,7 @@ def parse_quorum_state(text: str) -> QuorumState:
         values = json.loads(text)
         version = int(values["data_version"])
         if version not in (0, 1):
-            raise CorruptQuorumState(f"data_version {version} is not known")
+            raise CorruptQuorumState(f"unsupported data_version {version} (expected 0 or 1)")
         voters = values.get("currentVoters", [])
         return QuorumState(
             leader_id=int(values["leaderId"]),
@@ -84,7 +84,7 @@ def format_quorum_state(state: QuorumState) -> str:
 
 
 def read_quorum_state(filesystem: FileSystem, path: str) -> QuorumState | None:
-    """Return what the file holds, None when there is none. Raises `CorruptQuorumState`, `OSError`."""
+    """Return the stored state, or None if there is no file. Raises `CorruptQuorumState`, `OSError`."""
     if not filesystem.exists(path):
         return None
     try:

@@ -1,11 +1,10 @@
-"""`MetadataRecoveryPoint`: up to where the metadata log is on disk, known on disk before anybody hears of it.
+"""The durable end offset of the metadata log, persisted before any acknowledgement.
 
-After a power cut the newest part of a log may have holes with whole batches behind them. Whether such a hole took
-something that was acknowledged, only this file tells: every flush of the metadata log adds an entry before its records
-are answered. Kafka has nothing like it, leaves the file alone, and cuts at any hole.
+After a power loss, a log's tail can have holes followed by valid batches. Only this file shows whether a hole lost
+acknowledged records. Kafka ignores the file and truncates at any hole.
 
-The file has entries of 16 bytes, big-endian: offset (8), leader epoch (4), CRC-32C of both (4). The last whole one
-counts, and only while `quorum-state` has the same epoch: else another broker has written since.
+Every flush appends a 16-byte big-endian entry: offset (8), leader epoch (4), CRC-32C of both (4). The last valid entry
+applies if `quorum-state` has the same epoch; otherwise another broker has written since.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ FILE_NAME: Final = "recovery-point"
 _ENTRY: Final = struct.Struct(">qi")
 _CRC: Final = struct.Struct(">I")
 _ENTRY_BYTES: Final = _ENTRY.size + _CRC.size
-_MOST_ENTRIES: Final = 4096
-"""As many are added before the file is begun anew."""
+_MAX_ENTRIES: Final = 4096
+"""The file is rewritten after this many entries."""
 
 
 class RecoveryPoint(NamedTuple):
-    """All records below `offset` were on disk, as a broker of this epoch knew."""
+    """All records below `offset` were durable in `leader_epoch`."""
 
     offset: int
     leader_epoch: int
 
 
 class MetadataRecoveryPoint:
-    """The file in one directory. `read` at a start, `begin` with an epoch, then `advance` on the threads of flushes."""
+    """Call `read` at startup, `begin` for a new epoch, and `advance` from each flush."""
 
     __slots__ = ("_count", "_filesystem", "_leader_epoch", "_offset", "path")
 
@@ -57,27 +56,27 @@ class MetadataRecoveryPoint:
         return newest
 
     def begin(self, offset: int, leader_epoch: int) -> None:
-        """Begin the file anew; durable on return. Raises `OSError`."""
+        """Durably replace the file with a single entry. Raises `OSError`."""
         self._leader_epoch = leader_epoch
         self._replace(offset)
 
     def advance(self, offset: int) -> None:
-        """Note that all below an offset is on disk; durable on return.
+        """Durably record that all records below `offset` are on disk.
 
-        Where that cannot be written, the file goes: then nothing counts as not acknowledged. Raises `OSError` where
-        that cannot be either, or for want of a descriptor, which waiting may bring.
+        If the write fails, the file is deleted, so that recovery treats every record as acknowledged. Raises `OSError`
+        if that fails too, or if file descriptors ran out, which is retriable.
         """
         if offset <= self._offset:
             return
         try:
-            if self._offset < 0 or self._count >= _MOST_ENTRIES:
+            if self._offset < 0 or self._count >= _MAX_ENTRIES:
                 self._replace(offset)
             else:
                 self._append(offset)
         except OSError as error:
             if is_out_of_descriptors(error):
                 raise
-            self._withdraw()
+            self._delete()
 
     def _append(self, offset: int) -> None:
         file = self._filesystem.open(self.path)
@@ -93,7 +92,7 @@ class MetadataRecoveryPoint:
         self._filesystem.replace(self.path, _seal(_ENTRY.pack(offset, self._leader_epoch)))
         self._offset, self._count = offset, 1
 
-    def _withdraw(self) -> None:
+    def _delete(self) -> None:
         self._offset = -1
         self._filesystem.remove(self.path)
         self._filesystem.sync_directory(self.path.rpartition("/")[0])

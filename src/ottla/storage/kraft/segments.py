@@ -1,7 +1,7 @@
-"""`MetadataSegments`: the segment files of `__cluster_metadata-0`, read while the log is not open.
+"""Read-only access to the metadata log's segments before the log is opened.
 
-Opening a log repairs it: ends are cut, indexes made again, snapshots of producers removed. A start that is refused for
-what the metadata says shall have done nothing of this, so the metadata is judged from here first. Only reads.
+Opening a log repairs it. A startup that fails because of the metadata must change nothing, so the metadata is validated
+and loaded from here first.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from ottla.storage.log.index import CorruptIndex, OffsetIndex
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset, walk_batches
 
 _READ_BYTES: Final = 1 << 20
-_MOST_INDEX_BYTES: Final = 2**31 - 1
+_MAX_INDEX_BYTES: Final = 2**31 - 1
 
 
 class Damage(NamedTuple):
-    """The first place where a log is not whole: `position` in the segment of `base_offset`.
+    """The first invalid byte of a log: `position` in the segment at `base_offset`.
 
-    With `is_inside` good batches, or segments, stand behind it: it is no torn end.
+    `is_inside` means that valid batches or segments follow, so it is not a torn tail.
     """
 
     base_offset: int
@@ -33,7 +33,7 @@ class Damage(NamedTuple):
 
 
 class GoodPart(NamedTuple):
-    """What can be read from a log's start: up to `end_offset` (0 for an empty log), where `damage` is, if any."""
+    """The valid prefix of a log: its end offset (0 if empty) and the corruption that ends it, if any."""
 
     end_offset: int
     damage: Damage | None
@@ -63,17 +63,17 @@ class MetadataSegments:
         base_offsets = self.base_offsets()
         for base_offset in base_offsets:
             data = self._filesystem.read(self.path(base_offset))
-            whole = _whole_batches(data)
-            end_offset = max(end_offset, whole.end_offset)
-            if whole.size_bytes != len(data):
-                is_inside = base_offset != base_offsets[-1] or _has_batch_behind(data, whole.size_bytes)
-                return GoodPart(end_offset, Damage(base_offset, whole.size_bytes, is_inside))
+            valid = _valid_batches(data)
+            end_offset = max(end_offset, valid.end_offset)
+            if valid.size_bytes != len(data):
+                is_inside = base_offset != base_offsets[-1] or _has_batch_after(data, valid.size_bytes)
+                return GoodPart(end_offset, Damage(base_offset, valid.size_bytes, is_inside))
         return GoodPart(end_offset, None)
 
     def read(self, offset: int, damage: Damage | None) -> Iterator[list[RecordBatch]]:
-        """Yield the batches from the one that holds `offset`, some at a time, up to a known `damage` or to the end.
+        """Yield lists of batches from the one containing `offset`, up to a known corruption or the end.
 
-        A torn batch is the end in the newest segment. Raises `KafkaStorageError` for other damage, `OSError`.
+        A torn tail ends the last segment. Raises `KafkaStorageError` for other corruption, `OSError`.
         """
         base_offsets = self.base_offsets()
         for base_offset, following in pairwise([*base_offsets, None]):
@@ -108,11 +108,11 @@ class MetadataSegments:
             file.close()
 
     def _find_position(self, file: File, base_offset: int, offset: int) -> int:
-        """Return where to begin to look for an offset; the segment's start if its index is of no use."""
-        if offset <= base_offset:  # as where there is no snapshot yet
+        """Return the position from which to scan for an offset; 0 if the index is unusable."""
+        if offset <= base_offset:  # for example without a snapshot
             return 0
         path = f"{self._path}/{format_offset(base_offset)}{OFFSET_INDEX_SUFFIX}"
-        index = OffsetIndex(self._filesystem, path, base_offset, _MOST_INDEX_BYTES)
+        index = OffsetIndex(self._filesystem, path, base_offset, _MAX_INDEX_BYTES)
         try:
             index.load()
             index.check_order(file.size())
@@ -127,7 +127,7 @@ class MetadataSegments:
 
 
 def _read_whole_batches(file: File, position: int, size_bytes: int, where: str) -> bytes:
-    """Return batches of about 1 MiB, at least one, of the `size_bytes` from `position`; nothing where it is torn."""
+    """Read about 1 MiB of complete batches, at least one. Returns no bytes if the first is torn."""
     data = file.pread(min(_READ_BYTES, size_bytes), position)
     try:
         first = int(size_from_front(data[:HEADER_BYTES], size_bytes))
@@ -137,19 +137,18 @@ def _read_whole_batches(file: File, position: int, size_bytes: int, where: str) 
         while (size := int(next_batch_size(view, end))) > 0:
             end += size
     except KafkaError as error:
-        raise KafkaStorageError(f"{where} is damaged: {error}") from error
+        raise KafkaStorageError(f"{where} is corrupt: {error}") from error
     return data[:end]
 
 
-class _Whole(NamedTuple):
-    """The good batches at the start of a segment; `end_offset` is 0 where there are none."""
+class _ValidBatches(NamedTuple):
+    """The valid batches at the start of a segment. `end_offset` is 0 if there are none."""
 
     size_bytes: int
     end_offset: int
 
 
-def _whole_batches(data: bytes) -> _Whole:
-    """Return how much of a segment is good batches, one after the other from its start."""
+def _valid_batches(data: bytes) -> _ValidBatches:
     view = memoryview(data)
     position = end_offset = 0
     try:
@@ -160,12 +159,12 @@ def _whole_batches(data: bytes) -> _Whole:
             position += size
             end_offset = int(batch.next_offset)
     except KafkaError:
-        pass  # no batch can start like that, so the good part ends here
-    return _Whole(position, end_offset)
+        pass  # an invalid header ends the valid prefix
+    return _ValidBatches(position, end_offset)
 
 
-def _has_batch_behind(data: bytes, damage: int) -> bool:
-    """Say whether a good batch stands anywhere behind a damaged place: then it was no torn end."""
+def _has_batch_after(data: bytes, damage: int) -> bool:
+    """True if a valid batch follows the corruption, which is then not a torn tail."""
     view = memoryview(data)
     return any(_is_batch(view, position) for position in range(damage + 1, len(data) - HEADER_BYTES + 1))
 

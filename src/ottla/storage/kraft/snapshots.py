@@ -1,8 +1,7 @@
-"""Snapshots of the metadata log: `<end offset>-<epoch>.checkpoint`, a whole state in record batches of its own.
+"""Snapshots of the metadata log, named `<end offset>-<epoch>.checkpoint`.
 
-A snapshot begins with a control batch (header, and the quorum's voters where the log has them), goes on with the
-records, and ends with a footer, without which it is not whole. Its offsets count from 0 and mean nothing. Files have
-mode 0400, as Kafka makes them. When a snapshot is taken, and what its records mean, is decided elsewhere.
+A snapshot has a header control batch (with the voters, if any), the records, and a footer that proves it complete. Its
+own offsets start at 0 and have no meaning. As in Kafka, files have mode 0400.
 """
 
 from __future__ import annotations
@@ -33,9 +32,9 @@ _CONTROL_KEY: Final = struct.Struct(">hh")
 
 
 class ControlBodies(NamedTuple):
-    """The values of KRaft's control records, encoded by whoever knows their layout.
+    """The encoded values of KRaft's control records.
 
-    `snapshot_header` takes the time of the last record that the snapshot contains, in ms.
+    `snapshot_header` takes the timestamp of the last record in the snapshot.
     """
 
     leader_change: bytes
@@ -44,7 +43,7 @@ class ControlBodies(NamedTuple):
 
 
 class SnapshotId(NamedTuple):
-    """Which snapshot: it holds all records below `end_offset`, the last of which was of `epoch`."""
+    """Identifies the snapshot of all records below `end_offset`, the last of which has `epoch`."""
 
     end_offset: int
     epoch: int
@@ -55,15 +54,15 @@ class SnapshotId(NamedTuple):
 
 
 def parse_snapshot_name(file_name: str) -> SnapshotId | None:
-    """Return which snapshot a file is, None when it is none."""
+    """Parse a snapshot's file name. Returns None for other files."""
     stem = file_name.removesuffix(_SUFFIX)
     offset, _, epoch = stem.partition("-")
-    is_named_so = len(offset) == _OFFSET_DIGITS and len(epoch) == _EPOCH_DIGITS and (offset + epoch).isdecimal()
-    return SnapshotId(int(offset), int(epoch)) if is_named_so and stem != file_name else None
+    is_valid = len(offset) == _OFFSET_DIGITS and len(epoch) == _EPOCH_DIGITS and (offset + epoch).isdecimal()
+    return SnapshotId(int(offset), int(epoch)) if is_valid and stem != file_name else None
 
 
 class MetadataSnapshots:
-    """The snapshots in one directory, oldest first. `voters` are the voter records that go into the next one."""
+    """The snapshots in one directory. `voters` holds the voter records for the next snapshot."""
 
     __slots__ = ("_control", "_filesystem", "_path", "voters")
 
@@ -77,7 +76,7 @@ class MetadataSnapshots:
         return sorted(snapshot for name in self._names() if (snapshot := parse_snapshot_name(name)) is not None)
 
     def remove_unfinished(self) -> None:
-        """Remove what was being written when the process ended."""
+        """Delete snapshots whose write was interrupted."""
         for name in self._names():
             if name.endswith(_UNFINISHED_SUFFIX):
                 self._filesystem.remove(f"{self._path}/{name}")
@@ -86,19 +85,17 @@ class MetadataSnapshots:
         self._filesystem.remove(f"{self._path}/{snapshot.file_name}")
 
     def size(self, snapshot: SnapshotId) -> int:
-        """Return its bytes."""
         return self._filesystem.size(f"{self._path}/{snapshot.file_name}")
 
     def modified_ms(self, snapshot: SnapshotId) -> int:
-        """Return when it was written, in ms since 1970."""
         return self._filesystem.modified_ms(f"{self._path}/{snapshot.file_name}")
 
     def read(self, snapshot: SnapshotId) -> list[RecordBatch]:
-        """Return a snapshot's batches. Raises `KafkaStorageError` when it is damaged or not whole."""
+        """Return a snapshot's batches. Raises `KafkaStorageError` if it is corrupt or incomplete."""
         path = f"{self._path}/{snapshot.file_name}"
         batches = check_batches(self._filesystem.read(path), path)
         if not batches or control_types(batches[-1]) != [SNAPSHOT_FOOTER]:
-            raise KafkaStorageError(f"{path} has no footer, so it is not whole")
+            raise KafkaStorageError(f"{path} has no footer, so it is incomplete")
         return batches
 
     def write(self, snapshot: SnapshotId, records: Iterator[StateRecord], *, contained_ms: int, now_ms: int) -> None:
@@ -115,7 +112,7 @@ class MetadataSnapshots:
         self._filesystem.make_read_only(path)
 
     def keep_voters(self, batch: RecordBatch) -> None:
-        """Remember the voter records of a control batch, to carry them on."""
+        """Keep a control batch's voter records for future snapshots."""
         for record in batch.records():
             control_type = _control_type(record)
             if control_type in (KRAFT_VERSION, KRAFT_VOTERS) and record.value is not None:
@@ -139,16 +136,16 @@ def control_types(batch: RecordBatch) -> list[int | None]:
 
 
 def check_batches(data: bytes, where: str) -> list[RecordBatch]:
-    """Split bytes that must be whole, undamaged batches. Raises `KafkaStorageError`."""
+    """Split data into batches. Raises `KafkaStorageError` unless all are complete and valid."""
     try:
         batches = list(split_batches(data))
     except KafkaError as error:
-        raise KafkaStorageError(f"{where} is damaged: {error}") from error
+        raise KafkaStorageError(f"{where} is corrupt: {error}") from error
     if sum(batch.size_in_bytes for batch in batches) != len(data):
         raise KafkaStorageError(f"{where} ends within a batch")
     for batch in batches:
         if not batch.is_crc_valid():
-            raise KafkaStorageError(f"{where} is damaged: the batch at offset {batch.base_offset} fails its checksum")
+            raise KafkaStorageError(f"{where} is corrupt: the batch at offset {batch.base_offset} fails its checksum")
     return batches
 
 

@@ -1,4 +1,4 @@
-"""`LogHost`: what all logs of a manager share."""
+"""The services that all logs of a `LogManager` share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ottla.storage.fs.files import FileSystem
 
 
 class LogHost:
-    """Files, time, the way off the loop, and who wants to hear of progress."""
+    """File access, the clock, flush scheduling and the high watermark listener."""
 
     __slots__ = ("clock", "filesystem", "offload", "on_advance", "open_files", "schedule_flush", "syncs_appends")
 

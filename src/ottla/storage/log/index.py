@@ -1,16 +1,13 @@
-"""`OffsetIndex` and `TimeIndex`: where in a segment to begin looking.
+"""A segment's sparse offset and time indexes.
 
-Both are sparse and hold fixed-width big-endian entries in rising order:
+Both hold fixed-width big-endian entries in increasing order:
 
-* `.index`: 4 bytes of offset minus the segment's base offset, 4 bytes of file position. The offset is the *last*
-  offset of the batch that begins at the position, as Kafka writes it.
-* `.timeindex`: 8 bytes of timestamp, 4 bytes of relative offset; the largest timestamp so far and the last offset of
-  the batch that brought it.
+* `.index`: relative offset (4 bytes) and file position (4). As in Kafka, the offset is the batch's *last* offset.
+* `.timeindex`: the largest timestamp so far (8) and the relative last offset of its batch (4).
 
-The entries live in memory while the segment is warm and go to the file in one piece when the segment is rolled or
-closed; nothing is preallocated (an index that a crash cut short is rebuilt from the log, which recovery reads anyway).
-So appending here costs no system call. After a clean stop nobody checks whether an index is whole, so one that was
-written is synced before its log may count as cleanly closed (`take_unsynced`).
+Entries are kept in memory and written when the segment is rolled or closed, so appending needs no system call. Files
+are not preallocated; recovery rebuilds them. They are trusted after a clean shutdown and must be synced before it
+(`take_unsynced`).
 """
 
 from __future__ import annotations
@@ -32,14 +29,14 @@ from ottla.storage.fs.files import FileSystem
 _OFFSET_ENTRY: Final = struct.Struct(">ii")
 _TIME_ENTRY: Final = struct.Struct(">qi")
 _WARM_ENTRIES: Final = 8192 // _OFFSET_ENTRY.size
-"""The end of an index that Kafka searches first, since it is in memory most likely."""
+"""The tail of an index that Kafka searches first, because it is most likely cached."""
 MAX_RELATIVE_OFFSET: Final = 2**31 - 1
 MAX_POSITION: Final = 2**31 - 1
 _LOW_32_BITS: Final = 2**32 - 1
 
 
 class CorruptIndex(ValueError):
-    """An index file that does not agree with its own rules; it can be rebuilt from the log."""
+    """An invalid index file. It can be rebuilt from the log."""
 
 
 class OffsetPosition(NamedTuple):
@@ -50,14 +47,14 @@ class OffsetPosition(NamedTuple):
 
 
 class TimestampPosition(NamedTuple):
-    """A timestamp and the last offset of the batch that brought it."""
+    """A timestamp and the last offset of the batch that contains it."""
 
     timestamp_ms: int
     offset: int
 
 
 class _IndexFile(ABC):
-    """What both indexes share: entries of one width, in memory while the segment is warm, and the file."""
+    """Fixed-width entries that are loaded from a file, changed in memory and written back."""
 
     __slots__ = (
         "_added",
@@ -82,13 +79,13 @@ class _IndexFile(ABC):
         self._base_offset = base_offset
         self._entry_bytes = entry_bytes
         self._stored = bytearray()
-        self._added: BytesWriter | None = None  # entries behind those, which cost least to add this way
+        self._added: BytesWriter | None = None  # entries after `_stored`; cheaper to append to
         self._is_dirty = False
         self._count = 0
 
     @property
     def room(self) -> int:
-        """How many entries more there may be."""
+        """The number of entries that can still be added."""
         return self.max_entries - self._count
 
     def __len__(self) -> int:
@@ -96,7 +93,7 @@ class _IndexFile(ABC):
 
     @property
     def _entries(self) -> bytearray:
-        """All entries as they stand in the file."""
+        """All entries in file format."""
         if self._added is not None:
             self._stored += self._added.getvalue()
             self._added = None
@@ -108,14 +105,14 @@ class _IndexFile(ABC):
         self._note_entries()
 
     def _relative(self, offset: int) -> int:
-        """What stands for an offset. Raises `OverflowError` where that has no place: a log rolls before."""
+        """Return the relative offset. Raises `OverflowError` if it exceeds 4 bytes; a log rolls before that."""
         relative_offset = offset - self._base_offset
         if not -MAX_RELATIVE_OFFSET <= relative_offset <= MAX_RELATIVE_OFFSET:
             raise OverflowError(f"{self.path}: offset {offset} is too far from {self._base_offset}")
         return relative_offset
 
     def _writer(self) -> BytesWriter:
-        """What takes entries behind those that are there, made when it is needed: it is half a kilobyte."""
+        """Return the buffer for new entries, created lazily because it takes half a kilobyte."""
         added = self._added
         if added is None:
             added = self._added = BytesWriter()
@@ -130,38 +127,38 @@ class _IndexFile(ABC):
         self._replace(self._entries[: kept * self._entry_bytes])
 
     def load(self) -> None:
-        """Read the file. Raises `CorruptIndex` when it breaks the rules below, `OSError` when it cannot be read."""
+        """Read the file. Raises `CorruptIndex`, `OSError`."""
         data = self._filesystem.read(self.path)
         self._is_dirty = False
         self._replace(bytearray(data[: len(data) - len(data) % self._entry_bytes]))
         if len(data) % self._entry_bytes:
-            raise CorruptIndex(f"{self.path} has {len(data)} bytes, which is no multiple of {self._entry_bytes}")
+            raise CorruptIndex(f"{self.path} has {len(data)} bytes, not a multiple of {self._entry_bytes}")
         self.check_sane()
 
     @abstractmethod
     def check_sane(self) -> None:
-        """Raise `CorruptIndex` where Kafka's own, cheap check would find fault."""
+        """Raise `CorruptIndex` if Kafka's sanity check would fail."""
 
     def clear(self) -> None:
         self._is_dirty = True
         self._replace(bytearray())
 
     def unload(self) -> None:
-        """Give the memory back; `load` brings the entries again."""
+        """Free the entries until the next `load`."""
         self._is_dirty = False
         self._replace(bytearray())
 
     def store(self) -> None:
-        """Bring the file up to date."""
+        """Write the file if it is missing or out of date."""
         is_there = self._filesystem.exists(self.path)
         if self._is_dirty or not is_there:
             self._filesystem.write(self.path, self._entries)
             self._is_dirty = False
-            if is_there or self._entries:  # else it is empty if it is there at all, and made again if it is not
+            if is_there or self._entries:  # a new empty index needs no sync: it is rebuilt if lost
                 self._is_synced = False
 
     def take_unsynced(self) -> list[str]:
-        """Return the file's path where the disk may not have it yet, once: whoever asks syncs it."""
+        """Return the path if the file needs a sync, which the caller must then perform."""
         if self._is_synced:
             return []
         self._is_synced = True
@@ -172,7 +169,7 @@ class _IndexFile(ABC):
         """Return the offset of an entry."""
 
     def _note_entries(self) -> None:
-        """Count the entries, and work out what an append compares with."""
+        """Recompute the cached values after the entries were replaced."""
         self._count = len(self._entries) // self._entry_bytes
 
 
@@ -199,12 +196,14 @@ class OffsetIndex(_IndexFile):
         return self._last_offset
 
     def append(self, offset: int, position: int, *, beyond_limit: bool = False) -> None:
-        """Add an entry. Raises `ValueError` when the offset does not rise and, but for `beyond_limit`, without room.
+        """Add an entry.
 
-        Raises `OverflowError` for a position or an offset that 4 bytes cannot hold.
+        Raises:
+            ValueError: The offset does not increase, or the index is full and `beyond_limit` is not set.
+            OverflowError: The position or relative offset exceeds 4 bytes.
         """
         if self._count >= self.max_entries and not beyond_limit:
-            raise ValueError(f"{self.path} has no room for offset {offset}")
+            raise ValueError(f"{self.path} is full: cannot add offset {offset}")
         if self._count and offset <= self._last_offset:
             raise ValueError(f"{self.path}: offset {offset} is not above {self._last_offset}")
         relative_offset = self._relative(offset)
@@ -230,10 +229,10 @@ class OffsetIndex(_IndexFile):
         return self[low - 1] if low else OffsetPosition(self._base_offset, 0)
 
     def find_upper_bound(self, position: int) -> OffsetPosition | None:
-        """Return an entry behind a file position, as the bound of what a read up to there can have touched.
+        """Return the first entry after a file position, or None, as an upper bound for a read that ends there.
 
-        None when there is none. At an entry's own position Kafka answers that entry or the following one, depending on
-        where its search meets it; which aborted transactions a fetch names depends on this, so the search is the same.
+        For an entry's exact position Kafka returns that entry or the next, depending on its search path. This decides
+        which aborted transactions a fetch lists, so the search is the same as Kafka's.
         """
         last = len(self) - 1
         warm = max(0, last - _WARM_ENTRIES)
@@ -257,15 +256,15 @@ class OffsetIndex(_IndexFile):
             raise CorruptIndex(f"{self.path} ends in zeros, as a preallocated index does after a crash")
 
     def check_sane(self) -> None:
-        """Raise `CorruptIndex` when the last entry lies below the segment (Kafka's own, cheap check)."""
+        """Raise `CorruptIndex` if the last entry is below the base offset."""
         if self._count and self.last_offset < self._base_offset:
             raise CorruptIndex(f"{self.path} ends with offset {self.last_offset}, below {self._base_offset}")
 
     def check_order(self, log_bytes: int) -> None:
-        """Raise `CorruptIndex` for entries out of order, or behind the end of a log of so many bytes."""
+        """Raise `CorruptIndex` for entries that are out of order or point past `log_bytes`."""
         offsets, positions = _columns(self._entries, 2)
         if not _is_rising(offsets) or not _is_rising(positions) or positions[-1:] >= [log_bytes]:
-            raise CorruptIndex(f"{self.path} has entries out of order, or behind the log's {log_bytes} bytes")
+            raise CorruptIndex(f"{self.path} has entries out of order, or past the log's {log_bytes} bytes")
 
     def _offset_at(self, slot: int) -> int:
         return self[slot].offset
@@ -279,7 +278,7 @@ class OffsetIndex(_IndexFile):
 
 
 class TimeIndex(_IndexFile):
-    """Largest timestamp so far to the offset that brought it, for one segment."""
+    """Maps the largest timestamp so far to its offset, for one segment."""
 
     __slots__ = ("_last",)
 
@@ -302,12 +301,12 @@ class TimeIndex(_IndexFile):
         return self._last
 
     def maybe_append(self, timestamp_ms: int, offset: int, *, use_last_slot: bool = False) -> None:
-        """Add an entry when the timestamp is above the last one; beyond the index's limit with `use_last_slot`.
+        """Add an entry if the timestamp exceeds the last one. `use_last_slot` ignores the size limit.
 
-        Raises `ValueError` when the offset falls, and without `use_last_slot` when there is no room left.
+        Raises `ValueError` if the offset decreases or the index is full.
         """
         if not use_last_slot and self._count >= self.max_entries - 1:
-            raise ValueError(f"{self.path} has no room for timestamp {timestamp_ms}")
+            raise ValueError(f"{self.path} is full: cannot add timestamp {timestamp_ms}")
         last_timestamp_ms, last_offset = self._last
         if timestamp_ms <= last_timestamp_ms:
             return
@@ -333,7 +332,7 @@ class TimeIndex(_IndexFile):
         return self[low - 1] if low else TimestampPosition(NO_TIMESTAMP_MS, self._base_offset)
 
     def check_sane(self) -> None:
-        """Raise `CorruptIndex` when the last entry lies below the first in time, or below the segment."""
+        """Raise `CorruptIndex` if the last entry is older than the first or below the base offset."""
         if not self._count:
             return
         first, last = self[0], self.last_entry

@@ -1,8 +1,7 @@
-"""`LeaderEpochs`: the start offset of each leader epoch of one log, and its `leader-epoch-checkpoint`.
+"""The start offset of each leader epoch in a log, stored in `leader-epoch-checkpoint` (KIP-101, KIP-279).
 
-Epochs and start offsets rise together; an assignment that would break this drops what stands in its way, because the
-newest leader is right (KIP-101, KIP-279). The file is written when the cache changes, so it may be ahead of the data
-that survived a crash; `truncate_from_end` at start-up brings it back.
+Epochs and offsets both increase; a new entry replaces conflicting ones. After a crash the file can be ahead of the log,
+so recovery calls `truncate_from_end`.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class LeaderEpochs:
         return list(self._entries)
 
     def assign(self, epoch: int, start_offset: int) -> None:
-        """Note that `epoch` begins at `start_offset`. Raises `ValueError` for negative numbers."""
+        """Record that `epoch` begins at `start_offset`. Raises `ValueError` for negative values."""
         if epoch < 0 or start_offset < 0:
             raise ValueError(f"epoch {epoch} from offset {start_offset} is negative")
         if self.replay(epoch, start_offset):
@@ -78,15 +77,12 @@ class LeaderEpochs:
         return found
 
     def truncate_from_end(self, end_offset: int) -> None:
-        """Forget epochs that begin at or above the log's new end."""
+        """Remove epochs that begin at or above the new log end offset."""
         kept = [entry for entry in self._entries if entry.start_offset < end_offset]
         self._replace(kept)
 
     def cut_start(self, start_offset: int) -> bool:
-        """Let the epoch that holds the log's new start begin there, and forget the older ones, in memory.
-
-        True when that changed something that `store` should write.
-        """
+        """Truncate the entries to a new log start offset, in memory. Returns True if `store` is needed."""
         below = [entry for entry in self._entries if entry.start_offset <= start_offset]
         if not below or below == [(below[-1].epoch, start_offset)]:
             return False

@@ -1,12 +1,8 @@
-"""`PartitionLog`: the ordered segments of one partition and their four offsets.
+"""One partition's log: its segments, its four offsets, and the appends that wait for a flush.
 
-Decides where a batch goes (offset, segment, roll), what may be read, and when an append counts as durable. Bytes and
-indexes are the segments', repeats and fencing are `producer_state`'s, opening and repairing is `recovery`'s, when a
-flush runs is `flusher`'s.
-
-Under `ottla.flush.policy=os` the high watermark moves with the append and nothing else happens. Under `fsync` an append
-leaves a ticket behind and asks for a flush; when it has finished, first the high watermark moves, then the tickets are
-settled. A flush that failed ends the log's writing life: what the kernel dropped then cannot be written again.
+Under `ottla.flush.policy=os` the high watermark advances with the append. Under `fsync` the append schedules a flush;
+when that finishes, the high watermark advances and then the tickets complete. A failed flush makes the log read-only,
+because the kernel may have dropped the dirty pages.
 """
 
 from __future__ import annotations
@@ -52,22 +48,22 @@ from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, Segm
 _log = logging.getLogger(__name__)
 
 SPAN_FROM_BYTES: Final = 32 * 1024
-"""Below it one read and one gathered write are cheaper than sendfile."""
+"""Smaller reads are copied: one read and one vectored write cost less than sendfile."""
 
 _APPEND_FACTS: Final = struct.Struct(">8xi9xhi8xqqhi")
 """Batch length, attributes, last offset delta, max timestamp, producer id, producer epoch, base sequence."""
 _STAMP: Final = struct.Struct(">qii")
-"""Base offset, batch length, leader epoch: the front of a header, outside the checksum."""
+"""Base offset, batch length, leader epoch: the header fields that the CRC does not cover."""
 
 _LENGTH_END: Final = 12
-"""A batch's length counts from here on."""
+"""The position from which a batch's length is counted."""
 
 _EMPTY_READ: Final = ReadResult((), 0)
 _NEVER_MS: Final = 2**63 - 1
 
 
 class PartitionLog:
-    """One partition's log. Made by `recovery.load_log`."""
+    """One partition's log. Opened by `recovery.load_log`."""
 
     __slots__ = (
         "_flush_messages",
@@ -116,7 +112,6 @@ class PartitionLog:
         self.partition = partition
         self.directory = directory
         self.names = DirectoryNames()
-        """Through which threads rename the log's files."""
         self.config = config
         self.epochs = epochs
         self.producers = producers
@@ -128,17 +123,16 @@ class PartitionLog:
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
         self.flush_asked = host.clock.monotonic()
-        """When `flush.ms` was last looked at and had this log flushed, in seconds."""
+        """Monotonic time of the last flush triggered by `flush.ms`."""
         self.cut_bytes = 0
-        """What recovery had to cut off the end."""
+        """Bytes that recovery truncated."""
         self.is_compacting = False
-        """True while segments are being rewritten, so that nobody else takes them away."""
+        """True while the cleaner rewrites segments; retention must not delete them."""
         self.on_synced: Callable[[int], None] | None = None
-        """Told by the thread of each flush, before anybody else, up to where all is on disk. May raise `OSError`."""
+        """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
-        """True while the log is being copied to another directory, so that nobody rewrites segments."""
+        """True during a move to another log directory; the cleaner must not rewrite segments."""
         self.unsynced = Unsynced()
-        """What the next flush has to sync besides the active segment."""
         self._host = host
         self._segments = SegmentList(segments)
         self._pending: deque[Ticket] = deque()
@@ -167,7 +161,7 @@ class PartitionLog:
 
     @property
     def is_start_within_segment(self) -> bool:
-        """True when only a checkpoint can tell where the log starts."""
+        """True if the log start offset is inside a segment, so that only a checkpoint records it."""
         return self.log_start_offset > self._segments.all[0].base_offset
 
     @property
@@ -187,12 +181,12 @@ class PartitionLog:
         log_append_time_ms: int = NO_TIMESTAMP_MS,
         transaction_version: int = 0,
     ) -> Ticket:
-        """Append one batch, see `engine.RecordLog.begin_append`.
+        """Append one batch; see `engine.RecordLog.begin_append`.
 
-        `transaction_version` tells how far a marker's epoch must lie above its transaction's (KIP-890).
+        `transaction_version` determines whether a marker must bump the producer epoch (KIP-890).
         """
         if self.failure is not None:
-            raise self.failure.with_traceback(None)  # not with all those it was raised with before
+            raise self.failure.with_traceback(None)  # otherwise tracebacks accumulate
         length, attributes, offset_delta, max_timestamp_ms, producer_id, producer_epoch, base_sequence = (
             _APPEND_FACTS.unpack_from(batch)
         )
@@ -227,7 +221,7 @@ class PartitionLog:
         try:
             active.append(batch, last_offset, max_timestamp_ms)
         except OSError as error:
-            _STAMP.pack_into(batch, 0, 0, length, leader_epoch)  # as it came, for whoever asks what is wrong with it
+            _STAMP.pack_into(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
             self._note_refused(produced)
             raise self._undo_append(error) from error
         self.log_end_offset = last_offset + 1
@@ -238,13 +232,13 @@ class PartitionLog:
         return self._settle_append(base_offset, last_offset, log_append_time_ms)
 
     def append_together(self, batches: Sequence[ValidatedBatch], leader_epoch: int) -> Sequence[Ticket]:
-        """Append the first of some batches with one write, see `engine.RecordLog.begin_appends`.
+        """Append a prefix of `batches` with one write; see `engine.RecordLog.begin_appends`.
 
-        Those go together that change nothing but the end of the log and what is known of one producer. What else there
-        is, new segments, epochs, repeats and transactions, is `append`'s.
+        Only batches that change nothing but the log end and one producer's sequence qualify, so a failed write needs no
+        other rollback. Rolls, new epochs, duplicates and transactions are left to `append`.
         """
         if self.failure is not None:
-            raise self.failure.with_traceback(None)  # not with all those it was raised with before
+            raise self.failure.with_traceback(None)
         facts = self._facts_together(batches)
         active = self.active
         if not facts or leader_epoch != self.epochs.latest_epoch:
@@ -265,7 +259,7 @@ class PartitionLog:
         return self._settle_together(facts, batches)
 
     def _facts_together(self, batches: Sequence[ValidatedBatch]) -> list[BatchMetadata]:
-        """Return what there is to know of the first batches, as far as they may go together."""
+        """Return the metadata of the leading batches that can share one write."""
         facts: list[BatchMetadata] = []
         end_offset, end_bytes = self.log_end_offset, self.active.size_bytes
         if not end_bytes:
@@ -297,12 +291,12 @@ class PartitionLog:
         return facts
 
     def _is_news(self, fact: BatchMetadata) -> bool:
-        """True when a producer may send this batch next, and has not done so before."""
+        """True if the batch is in sequence and not a duplicate."""
         if fact.producer_id < 0:
             return True
         try:
             return self.producers.check(fact, AppendOrigin.CLIENT) is None
-        except KafkaError:  # which `append` will tell
+        except KafkaError:  # `append` raises it again
             return False
 
     def _settle_together(self, facts: list[BatchMetadata], batches: Sequence[ValidatedBatch]) -> Sequence[Ticket]:
@@ -332,21 +326,21 @@ class PartitionLog:
         return tickets
 
     def _advance_undurable(self) -> None:
-        """Let readers have what is in the page cache, and ask for the flush that a topic's own setting wants."""
+        """Advance the high watermark without a flush, and schedule one if `flush.messages` is reached."""
         if self._flush_messages <= self.log_end_offset - self.flushed_offset:
             self._host.schedule_flush(self)
         self._advance_high_watermark(self.log_end_offset)
 
     def _note_refused(self, produced: ProducedAppend | None) -> None:
-        """Have the batches wait for this one that its producer sent behind it, where the disk did not take it."""
+        """Keep a producer's later batches from overtaking one that could not be written."""
         if produced is not None:
             produced.note_refused(self.producers)
 
     def _learn(self, produced: ProducedAppend) -> None:
         try:
             produced.learn(self.producers, self.active)
-        except OSError as error:  # the batch stands, and the next start makes the index anew
-            self.fail(KafkaStorageError(f"{self.partition}: aborted transactions cannot be noted: {error.strerror}"))
+        except OSError as error:  # the batch is written; recovery rebuilds the index
+            self.fail(KafkaStorageError(f"{self.partition}: cannot write the transaction index: {error.strerror}"))
             assert self.failure is not None
             raise self.failure from error
 
@@ -363,7 +357,7 @@ class PartitionLog:
         return ticket
 
     def _answer_duplicate(self, duplicate: ProducedBatch) -> Ticket:
-        """Answer a repeat with the offsets of the first copy; it may itself still wait for its flush."""
+        """Return the original batch's offsets. The original may still be waiting for its flush."""
         is_durable = duplicate.last_offset < self.high_watermark
         ticket = Ticket(
             self._host.offload,
@@ -380,27 +374,26 @@ class PartitionLog:
         return ticket
 
     def _undo_append(self, error: OSError) -> KafkaStorageError:
-        """Cut off what a failed write may have left, so that the next append may try; else give the log up."""
+        """Truncate a partial write so that appends can be retried. If that fails too, fail the log."""
         failure = KafkaStorageError(f"{self.partition}: append failed: {error.strerror}")
-        if self.active.file.is_open:  # else it could not even be opened: nothing was written
+        if self.active.file.is_open:  # otherwise opening failed and nothing was written
             try:
                 self.active.file.get().truncate(self.active.size_bytes)
             except OSError:
                 self.fail(failure)
-        if self._refused_at != self.log_end_offset:  # once, however often the producers try
+        if self._refused_at != self.log_end_offset:  # log once, however often producers retry
             self._refused_at = self.log_end_offset
-            _log.error("%s; the next append is tried again", failure)
+            _log.error("%s; the log still accepts appends", failure)
         return failure
 
     def _enter_epoch(self, leader_epoch: int, base_offset: int) -> None:
-        """Note a new leader epoch."""
         if self.epochs.replay(leader_epoch, base_offset):
             self._store_epochs()
 
     def _store_epochs(self) -> None:
-        """Write the epochs: with the next flush, off the loop; at once where nothing is synced anyway.
+        """Write the leader epoch checkpoint with the next flush or, under the `os` policy, at once.
 
-        A flush that is under way may be writing the same file on its thread.
+        A running flush may be writing the same file, so the write is deferred then too.
         """
         if self._host.syncs_appends or self._flushing is not None:
             self.unsynced.has_epoch = True
@@ -410,7 +403,7 @@ class PartitionLog:
             self.epochs.store(durable=False)
             self.unsynced.note_written_epoch()
         except OSError as error:
-            _log.warning("%s: the next flush tries to write the leader epochs again: %s", self.partition, error)
+            _log.warning("%s: cannot write the leader epochs, retrying with the next flush: %s", self.partition, error)
             self.unsynced.has_epoch = True
 
     def _advance_high_watermark(self, offset: int) -> None:
@@ -428,7 +421,7 @@ class PartitionLog:
         self._note_roll_limits()
 
     def _note_roll_limits(self) -> None:
-        """Work out once what the append path compares with: size, time and offset at which the segment is over."""
+        """Precompute the size, timestamp and offset at which the active segment rolls."""
         active, config = self.active, self.config
         self._segment_bytes = config.internal_segment_bytes or config.segment_bytes
         self._flush_messages = config.flush_messages
@@ -438,7 +431,7 @@ class PartitionLog:
             self._roll_after_ms = active.roll_timestamp_ms + self._segment_life_ms()
 
     def _segment_life_ms(self) -> int:
-        """Return how long this segment may be active: `segment.ms`, less a part of the jitter that is its own."""
+        """Return the active segment's maximum age: `segment.ms` minus its share of the jitter."""
         config = self.config
         life_ms = config.segment_ms
         if config.is_compacted:
@@ -449,7 +442,7 @@ class PartitionLog:
         return life_ms
 
     def _roll_for(self, size_bytes: int, max_timestamp_ms: int, last_offset: int) -> Segment:
-        """Roll when the batch does not fit. Raises `RecordListTooLarge` when it would fit no segment."""
+        """Roll for a batch that does not fit. Raises `RecordListTooLarge` if it exceeds the segment size."""
         if size_bytes > self._segment_bytes:
             raise RecordListTooLarge(f"a batch of {size_bytes} bytes is larger than a segment ({self._segment_bytes})")
         active = self.active
@@ -458,7 +451,7 @@ class PartitionLog:
         return self.active
 
     def roll(self) -> Segment:
-        """Begin a new segment at the log end."""
+        """Start a new segment at the log end offset. Raises `KafkaStorageError`."""
         host, old = self._host, self.active
         try:
             if old.has_torn_end:
@@ -473,7 +466,7 @@ class PartitionLog:
             new.created_ms = host.clock.wall_ms()
             new.create(self.config)
         except OSError as error:
-            raise KafkaStorageError(f"{self.partition}: no new segment: {error.strerror}") from error
+            raise KafkaStorageError(f"{self.partition}: cannot roll a new segment: {error.strerror}") from error
         self._segments.add(new)
         self.unsynced.add_rolled(old)
         self.active = new
@@ -483,7 +476,7 @@ class PartitionLog:
         return new
 
     def store_snapshot(self) -> None:
-        """Write the producers as of the log end. A torn file is found by its checksum and rebuilt from the log."""
+        """Write a producer snapshot, unsynced: a torn one fails its CRC and is rebuilt from the log."""
         self.producers.expire(self._host.clock.wall_ms())
         path = f"{self.directory}/{format_offset(self.log_end_offset)}{SNAPSHOT_SUFFIX}"
         self._host.filesystem.write(path, encode_snapshot(self.producers))
@@ -491,7 +484,7 @@ class PartitionLog:
     # ---- moving
 
     def move_to(self, directory: str) -> None:
-        """Go on in another directory, where all files stand as they are here; whoever reads keeps what was leased."""
+        """Switch to a complete copy of the files in another directory. Leased files stay readable."""
         for segment in self._segments.all:
             old = segment.file
             segment.take_directory(directory)
@@ -502,7 +495,7 @@ class PartitionLog:
         self.unsynced.note_written_epoch()
 
     def rename_to(self, directory: str) -> None:
-        """Take note that the log's directory was renamed."""
+        """Update all paths after the log's directory was renamed."""
         for segment in self._segments.all:
             segment.take_directory(directory)
         self._take_directory(directory)
@@ -520,7 +513,7 @@ class PartitionLog:
 
     @property
     def flushing(self) -> FlushWork | None:
-        """The flush that is under way."""
+        """The flush in progress."""
         return self._flushing
 
     @property
@@ -528,23 +521,23 @@ class PartitionLog:
         return self.flushed_offset < self.log_end_offset or bool(self.unsynced)
 
     def flush_rolled(self) -> None:
-        """Ask for a flush when segments were rolled since the last one.
+        """Schedule a flush if segments were rolled since the last one.
 
-        Under `os` that is not done as they roll: some time later the kernel has written most of them by itself, and
-        appends need not share the disk and the processor with a whole segment on its way out.
+        The `os` policy does not flush on a roll. By now the kernel has written most of the data, so the flush competes
+        less with appends.
         """
         if self.unsynced.rolled and self.failure is None:
             self._host.schedule_flush(self)
 
     def flush_when_due(self) -> None:
-        """Ask for a flush when `flush.ms` has passed since the last time."""
+        """Schedule a flush if `flush.ms` has elapsed."""
         now = self._host.clock.monotonic()
         if self.has_unflushed and self.failure is None and now - self.flush_asked >= self.config.flush_ms / 1000:
             self.flush_asked = now
             self._host.schedule_flush(self)
 
     def begin_flush(self) -> FlushWork:
-        """Lease what a flush has to sync: everything that was appended before this call."""
+        """Lease the files needed to flush everything appended so far."""
         files = [segment.file for segment in self.unsynced.rolled]
         files.append(self.active.file)
         work = self._flushing = FlushWork(self._host.filesystem, self.log_end_offset, files)
@@ -554,14 +547,14 @@ class PartitionLog:
         return work
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
-        """Take note of a flush that ran: move the high watermark, then settle the tickets that it covers."""
+        """Advance the high watermark, then complete the tickets that the flush covers."""
         work.release()
         self._flushing = None
         if error is not None:
             self.fail_flush(error)
             return
         end_offset = work.end_offset
-        if work.lacks_replacement:  # after a crash the epochs are learnt from the batches that are checked again
+        if work.lacks_replacement:  # keep the recovery point, so that recovery rebuilds the epochs
             self.unsynced.has_epoch = True
         else:
             self.flushed_offset = max(self.flushed_offset, end_offset)
@@ -574,16 +567,16 @@ class PartitionLog:
             pending.popleft().settle(None)
 
     def fail_flush(self, error: BaseException) -> None:
-        """Give the log up: what a failed fsync left unwritten, the kernel may have dropped."""
+        """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
         if self.failure is None:
             mark_failed_flush(self._host.filesystem, self.directory, self.flushed_offset)
         self.fail(KafkaStorageError(f"{self.partition}: flush failed: {error}"))
 
     def fail(self, failure: KafkaStorageError) -> None:
-        """Refuse appends from now on and fail those that wait. What is readable stays readable."""
+        """Reject further appends and fail the pending ones. Reads continue to work."""
         if self.failure is None:
             self.failure = failure
-            _log.error("a log takes no more records: %s", failure)
+            _log.error("log is read-only until restart: %s", failure)
         self.settle_pending(failure)
 
     def settle_pending(self, error: KafkaError) -> None:
@@ -610,7 +603,7 @@ class PartitionLog:
         return _EMPTY_READ
 
     def _read_from(self, segment: Segment, offset: int, limit: ReadLimit) -> ReadResult | None:
-        """Read from a segment; None when no batch of it is at or above `offset`."""
+        """Read from one segment. Returns None if it has no batch at or above `offset`."""
         found = segment.read(offset, limit)
         if found is None:
             return None
@@ -626,30 +619,30 @@ class PartitionLog:
         return SegmentSpan(file, position, size_bytes)
 
     def keep_warm(self, segment: Segment) -> None:
-        """Take note that the indexes of a segment are about to be loaded; those of another may go for it."""
+        """Register a segment whose indexes are about to be loaded. May evict another's."""
         self._segments.keep_warm(segment)
 
     def _aborted_in(self, segment: Segment, offset: int, found: SegmentSlice) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that the bytes of a read may belong to."""
+        """Return the aborted transactions that may overlap a read."""
         if not self._segments.has_aborted:
             return ()
         bound = segment.upper_bound_offset(found.position + found.size_bytes)
         return self.aborted_transactions(offset, segment.next_offset if bound is None else bound)
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that touch [first_offset, up_to_offset), in the order of their markers."""
+        """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
         return self._segments.aborted_transactions(first_offset, up_to_offset)
 
     def end_offset_for_epoch(self, leader_epoch: int) -> EpochEndOffset:
         return self.epochs.end_offset_for(leader_epoch, self.log_end_offset)
 
-    # ---- cutting
+    # ---- deletion and truncation
 
     def delete_records(self, before_offset: int) -> int:
-        """Raise the log start; returns the new one. Raises `OffsetOutOfRange` above the high watermark."""
+        """Advance the log start offset and return it. Raises `OffsetOutOfRange` above the high watermark."""
         if before_offset < 0 or before_offset > self.high_watermark:
             raise OffsetOutOfRange(
-                f"records of {self.partition} before {before_offset} cannot go: the high watermark is "
+                f"cannot delete records of {self.partition} before {before_offset}: the high watermark is "
                 f"{self.high_watermark}"
             )
         self._raise_start(before_offset)
@@ -662,10 +655,7 @@ class PartitionLog:
                 self._store_epochs()
 
     def take_oldest(self, count: int) -> list[Segment]:
-        """Take the oldest segments out of the log, which then starts at the first that stays; returns them.
-
-        A log that loses all begins a new segment first. Their files keep their names: whoever takes them renames them.
-        """
+        """Remove and return the oldest segments, rolling first if that is all of them. The caller deletes the files."""
         if count == len(self._segments.all):
             self.roll()
         taken = self._segments.all[:count]
@@ -674,15 +664,15 @@ class PartitionLog:
         return taken
 
     def replace_segments(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
-        """Put compacted segments, or none, in the place of others. Neither may be the active one."""
+        """Replace consecutive inactive segments with compacted ones, or with none."""
         for segment in old:
             self.unsynced.forget(segment)
         self._segments.replace(old, new)
 
     def truncate_to(self, offset: int) -> None:
-        """Cut off everything at and above `offset`; appends that wait for a flush fail.
+        """Remove all records at and above `offset` and fail pending appends.
 
-        What producers did there is still known afterwards, see `recovery.truncate_log`.
+        Producer state is not rolled back; `recovery.truncate_log` does both.
         """
         if offset >= self.log_end_offset:
             return
@@ -694,7 +684,7 @@ class PartitionLog:
         self.log_start_offset = min(self.log_start_offset, self.log_end_offset)
         self.high_watermark = min(self.high_watermark, self.log_end_offset)
         self.flushed_offset = min(self.flushed_offset, self.log_end_offset)
-        if self._flushing is not None:  # it says nothing of what comes in the place of what was cut off
+        if self._flushing is not None:  # it must not cover records that reuse the truncated offsets
             self._flushing.end_offset = min(self._flushing.end_offset, self.log_end_offset)
         self.epochs.truncate_from_end(self.log_end_offset)
         self._note_roll_limits()
@@ -709,17 +699,16 @@ class PartitionLog:
     # ---- closing
 
     def prepare_close(self) -> None:
-        """Write the indexes, as no append will follow, and ask for a last flush. Raises `OSError`."""
+        """Write the indexes and schedule a final flush. Raises `OSError`."""
         self.active.become_inactive()
         self.unsynced.add_indexes(self._take_unsynced_indexes())
         if self.has_unflushed:
             self._host.schedule_flush(self)
 
     def close(self) -> None:
-        """Write indexes and the producer snapshot and close the files. The data must be flushed already.
+        """Write the indexes and the producer snapshot, and close the files. The data must be flushed already.
 
-        The indexes are synced: nothing tells the next start when one is short or gone. A snapshot that is, shows.
-        Raises `OSError`.
+        Indexes are synced because a truncated one is undetectable at startup; a snapshot has a CRC. Raises `OSError`.
         """
         if self.failure is None:
             self.active.become_inactive()
@@ -737,21 +726,18 @@ class PartitionLog:
         return [path for segment in self._segments.all for path in segment.take_unsynced_indexes()]
 
     def discard(self, error: KafkaError) -> None:
-        """End a log that is being deleted: close the files, each with its last reader, and fail what waits.
-
-        No thread renames anything in its directory afterwards.
-        """
+        """Close a log that is being deleted: fail pending appends and stop threads from renaming its files."""
         self.names.give_up()
         self.failure = KafkaStorageError(f"{self.partition} was deleted")
         self.settle_pending(error)
         self.retire()
 
     def share_files(self, open_files: OpenFiles) -> None:
-        """Keep the segment files among these from now on. Nothing may be leased."""
+        """Move the segment files to another descriptor cache. None may be leased."""
         for segment in self._segments.all:
             segment.file.move_to(open_files)
 
     def retire(self) -> None:
-        """Close the files, each with its last reader, and bring nothing to disk."""
+        """Close each file once its last lease ends, without flushing."""
         for segment in self._segments.all:
             segment.retire()

@@ -1,7 +1,6 @@
-"""`Unsynced`: what a log owes the disk besides the records of its active segment, until a flush takes it over.
+"""What a log's next flush must sync besides the active segment.
 
-Rolled segments, new names and what they are the names of, leader epochs, and indexes that will not grow any more. When
-a flush runs is `flusher`'s business.
+That is rolled segments, new files and directory entries, leader epochs and finished indexes.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ class Unsynced:
 
     def __init__(self) -> None:
         self.rolled: list[Segment] = []
-        """Segments that are not active any more, the newest last."""
+        """Rolled segments, oldest first."""
         self.has_epoch = False
-        """True when the file of epochs is not as they are now."""
+        """True if the leader epoch checkpoint is out of date."""
         self._has_written_epoch = False
         self._has_names = False
         self._indexes: list[str] = []
@@ -31,19 +30,18 @@ class Unsynced:
     def __bool__(self) -> bool:
         return self._has_names or self.has_epoch or self._has_written_epoch or bool(self._indexes)
 
-    # ---- taking note
 
     def add_rolled(self, segment: Segment) -> None:
         self.rolled.append(segment)
         self._has_names = True
 
     def forget(self, segment: Segment) -> None:
-        """Take note that a segment is gone."""
+        """Drop a deleted segment."""
         if segment in self.rolled:
             self.rolled.remove(segment)
 
     def add_made(self, files: Sequence[str], directories: Sequence[str]) -> None:
-        """Take note of files that were made, and of directories whose entries are new."""
+        """Add new files, and directories with new entries."""
         self._files += [path for path in files if path not in self._files]
         self._directories += [path for path in directories if path not in self._directories]
 
@@ -51,23 +49,22 @@ class Unsynced:
         self._indexes += paths
 
     def note_names(self) -> None:
-        """Take note of new names in the log's directory."""
+        """Record that the log's own directory has new entries."""
         self._has_names = True
 
     def note_written_epoch(self) -> None:
-        """Take note that the file of epochs was written, in memory only."""
+        """Record that the leader epoch checkpoint was written but not synced."""
         self._has_written_epoch = True
 
     def move(self, old: str, new: str) -> None:
-        """Take note that the log's directory is another, or has another name."""
+        """Update the paths after the log's directory moved or was renamed."""
         self._indexes = [_moved(path, old, new) for path in self._indexes]
         self._files = [_moved(path, old, new) for path in self._files]
         self._directories = [_moved(path, old, new) for path in self._directories]
 
-    # ---- handing over
 
     def hand_over(self, work: FlushWork, directory: str, names: DirectoryNames, epochs: LeaderEpochs) -> None:
-        """Have a flush do it all: it has leased the files of the rolled segments already."""
+        """Move everything pending into `work`, which has already leased the rolled segments."""
         if self._has_names:
             work.add_side_files([path for segment in self.rolled for path in segment.take_side_paths()])
             work.add_names((), [directory])
@@ -83,5 +80,5 @@ class Unsynced:
 
 
 def _moved(path: str, old: str, new: str) -> str:
-    """The path in the new directory; a path that is not in the old one stays."""
+    """Rebase a path from `old` to `new`. Other paths are unchanged."""
     return new + path[len(old) :] if path == old or path.startswith(f"{old}/") else path

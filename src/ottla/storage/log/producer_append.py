@@ -1,4 +1,4 @@
-"""The producer side of one append: what a batch means for its producer, before the write and after it."""
+"""The effect of one append on producer state."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ottla.storage.log.segment import Segment
 
 
 class ProducedAppend:
-    """The producer side of one append: checked before the write, learned after it."""
+    """Validates a batch or marker before the write and applies it afterwards."""
 
     __slots__ = ("_batch", "_facts", "_is_control", "_marker")
 
@@ -31,7 +31,7 @@ class ProducedAppend:
         return None
 
     def note_refused(self, producers: ProducerStates) -> None:
-        """The write failed."""
+        """Record that the write failed."""
         if not self._is_control:
             producers.note_refused(self._facts)
 
@@ -47,7 +47,7 @@ def learn_batch(
     *,
     is_control: bool,
 ) -> None:
-    """Take an appended batch into the producers, and the transaction that it aborts into the segment's index."""
+    """Apply an appended batch to producer state, and add a transaction that it aborts to the segment's index."""
     if not is_control:
         producers.update(facts)
         return

@@ -1,19 +1,19 @@
-"""What a log knows about the producers that write to it (KIP-98): sequences, epochs, open transactions.
+"""Idempotence and transaction state of a log's producers (KIP-98): sequences, epochs and open transactions.
 
-`ProducerStates` decides whether a batch is new, a repeat or out of order, before it is written (`check`), and learns it
-afterwards (`update`, which recovery calls too). Rules, each of them Kafka's:
+`ProducerStates.check` validates a batch before the write; `update` applies it afterwards and during recovery. The rules
+are Kafka's:
 
-* The last five batches of a producer are remembered; a batch with the first and last sequence of one of them is a
-  repeat and is answered with that batch's offset, whatever its records say.
-* Otherwise a sequence goes on where the last one ended, with 0 after 2^31 - 1. A producer that the log does not know
-  may start anywhere; a new epoch starts at 0; an older epoch is fenced. (A producer is known, too, whose first batch
-  the disk did not take: Kafka takes nothing more then, a log here tries again.)
-* Sequences are checked for clients only; what a coordinator writes has none.
+* A batch with the same first and last sequence as one of the producer's last five is a duplicate, whatever it contains,
+  and gets the original's offsets.
+* Otherwise sequences are consecutive and wrap to 0 after 2^31 - 1. An unknown producer may start anywhere, a new epoch
+  starts at 0, and an older epoch is fenced. Unlike Kafka, a log stays writable after a failed write, so a producer
+  whose first write failed counts as known.
+* Only client batches have sequences; coordinator batches do not.
 * A transaction opens with its first batch and ends with a marker. The last stable offset is the first offset of the
-  oldest transaction that is open, or whose marker is not yet below the high watermark.
+  oldest transaction that is open or whose marker is not yet below the high watermark.
 
-Snapshots hold the newest batch of each producer only (`.snapshot` files: version 1, CRC-32C, count, 46 bytes each).
-Producers without an open transaction are forgotten after `producer.id.expiration.ms`.
+A `.snapshot` file (version 1, CRC-32C, count, 46 bytes per producer) stores only each producer's last batch. Producers
+without an open transaction expire after `producer.id.expiration.ms`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class CorruptSnapshot(ValueError):
 
 @final
 class BatchMetadata:
-    """What producer state wants to know of a batch: header fields, with the offsets it has or is about to get."""
+    """The header fields that producer state needs, with the batch's assigned offsets."""
 
     __slots__ = (
         "base_offset",
@@ -84,7 +84,7 @@ class BatchMetadata:
 
 
 class ProducedBatch(NamedTuple):
-    """One remembered batch; its first sequence and offset follow from the last ones."""
+    """A batch retained for duplicate detection."""
 
     last_sequence: int
     last_offset: int
@@ -111,7 +111,7 @@ class CompletedTxn(NamedTuple):
 
 
 class ProducerState:
-    """One producer, as its last appends left it."""
+    """The state of one producer in one partition."""
 
     __slots__ = (
         "batches",
@@ -143,16 +143,16 @@ class ProducerState:
         return None
 
     def enter_epoch(self, producer_epoch: int) -> None:
-        """Sequences start anew with an epoch, so what was remembered of the old one means nothing."""
+        """Switch epochs. Sequences restart, so the retained batches are dropped."""
         if producer_epoch != self.producer_epoch:
             self.batches.clear()
             self.producer_epoch = producer_epoch
 
 
 def follows(batch: BatchMetadata, before: BatchMetadata) -> bool:
-    """True when the same producer, or nobody who counts, sent `batch` right after `before`.
+    """True if `batch` directly continues `before`, or neither has a producer id.
 
-    Nothing needs to be known of a producer to tell that such a batch may be appended when `before` was.
+    Such a batch is valid whenever `before` is, without a lookup of producer state.
     """
     if batch.producer_id < 0 or before.producer_id < 0:
         return batch.producer_id == before.producer_id
@@ -190,7 +190,7 @@ class ProducerStates:
 
     @property
     def first_unstable_offset(self) -> int | None:
-        """First offset of the oldest transaction that is not decided below the high watermark."""
+        """First offset of the oldest transaction that has no marker below the high watermark."""
         oldest_open = next(iter(self._open_txns.values()), None)
         oldest_ended = min(self._unstable_txns, default=None)
         if oldest_open is None:
@@ -201,7 +201,7 @@ class ProducerStates:
         return self._producers.get(producer_id)
 
     def check(self, batch: BatchMetadata, origin: AppendOrigin) -> ProducedBatch | None:
-        """Decide about a data batch that is to be appended; returns the batch that it repeats, if it does.
+        """Validate a data batch before it is appended. Returns the original if it is a duplicate.
 
         Raises `InvalidProducerEpoch`, `OutOfOrderSequenceNumber`, `InvalidTxnState`.
         """
@@ -218,27 +218,27 @@ class ProducerStates:
         if origin is AppendOrigin.CLIENT:
             check_sequence(state, batch.producer_epoch, batch.base_sequence)
         if state.current_txn_first_offset is not None and not batch.is_transactional:
-            raise InvalidTxnState(f"producer {batch.producer_id} has an open transaction and sent a plain batch")
+            raise InvalidTxnState(f"producer {batch.producer_id} has an open transaction and sent a non-transactional batch")
         return None
 
     def check_marker(
         self, producer_id: int, producer_epoch: int, marker: EndTransactionMarker, transaction_version: int
     ) -> None:
-        """Decide about a marker. Raises `InvalidProducerEpoch`, `TransactionCoordinatorFenced`."""
+        """Validate a transaction marker. Raises `InvalidProducerEpoch`, `TransactionCoordinatorFenced`."""
         state = self._producers.get(producer_id)
         if state is None:
             return
         check_epoch(state, producer_epoch)
-        is_repeat = state.current_txn_first_offset is None
-        if transaction_version >= _EPOCH_BUMP_VERSION and producer_epoch == state.producer_epoch and not is_repeat:
-            raise InvalidProducerEpoch(f"the marker of producer {producer_id} does not raise epoch {producer_epoch}")
+        is_duplicate = state.current_txn_first_offset is None
+        if transaction_version >= _EPOCH_BUMP_VERSION and producer_epoch == state.producer_epoch and not is_duplicate:
+            raise InvalidProducerEpoch(f"the marker of producer {producer_id} does not bump epoch {producer_epoch}")
         if state.coordinator_epoch > marker.coordinator_epoch:
             raise TransactionCoordinatorFenced(
-                f"marker of coordinator epoch {marker.coordinator_epoch}, below {state.coordinator_epoch}"
+                f"marker has coordinator epoch {marker.coordinator_epoch} (expected at least {state.coordinator_epoch})"
             )
 
     def update(self, batch: BatchMetadata) -> None:
-        """Learn an appended data batch."""
+        """Apply an appended data batch."""
         state = self._get_or_create(batch.producer_id)
         state.enter_epoch(batch.producer_epoch)
         offset_delta = batch.last_offset - batch.base_offset
@@ -250,9 +250,9 @@ class ProducerStates:
             self._open_txns[batch.producer_id] = batch.base_offset
 
     def note_refused(self, batch: BatchMetadata) -> None:
-        """Take note that a batch could not be written: if it was a producer's first, those behind it are not.
+        """Register a producer whose first batch could not be written.
 
-        Of a producer that it does not know a log takes any sequence, so that one of them could come before it.
+        An unknown producer may start at any sequence, so its second batch could otherwise overtake the first.
         """
         if batch.base_sequence == 0 and batch.producer_id not in self._producers:
             state = self._get_or_create(batch.producer_id)
@@ -260,7 +260,7 @@ class ProducerStates:
             state.last_timestamp_ms = batch.max_timestamp_ms
 
     def end_txn(self, batch: BatchMetadata, marker: EndTransactionMarker) -> CompletedTxn | None:
-        """Learn an appended marker; returns the transaction that it ended, if one was open."""
+        """Apply an appended marker. Returns the transaction that it ended, if one was open."""
         state = self._get_or_create(batch.producer_id)
         state.enter_epoch(batch.producer_epoch)
         first_offset = state.current_txn_first_offset
@@ -272,7 +272,7 @@ class ProducerStates:
         return CompletedTxn(batch.producer_id, first_offset, batch.base_offset, marker.type == ControlType.ABORT)
 
     def complete(self, txn: CompletedTxn) -> AbortedTxn | None:
-        """Take an ended transaction off the open ones; returns its row for the transaction index when aborted."""
+        """Close an ended transaction. Returns its transaction index entry if it was aborted."""
         del self._open_txns[txn.producer_id]
         last_stable_offset = next(iter(self._open_txns.values()), txn.last_offset + 1)
         self._unstable_txns[txn.first_offset] = txn.last_offset
@@ -281,12 +281,12 @@ class ProducerStates:
         return AbortedTxn(txn.producer_id, txn.first_offset, txn.last_offset, last_stable_offset)
 
     def note_high_watermark(self, high_watermark: int) -> None:
-        """Let transactions be stable whose markers lie below the high watermark."""
+        """Mark transactions as stable once their markers are below the high watermark."""
         for first_offset in [first for first, last in self._unstable_txns.items() if last < high_watermark]:
             del self._unstable_txns[first_offset]
 
     def expire(self, now_ms: int) -> None:
-        """Forget producers that have been silent for too long and have no open transaction."""
+        """Expire inactive producers that have no open transaction."""
         for state in [state for state in self if self._is_expired(state, now_ms)]:
             del self._producers[state.producer_id]
 
@@ -296,7 +296,7 @@ class ProducerStates:
         self._unstable_txns.clear()
 
     def load(self, states: Iterable[ProducerState], now_ms: int) -> None:
-        """Start from a snapshot, without what has expired since."""
+        """Replace the state with a snapshot's, skipping expired producers."""
         self.clear()
         for state in states:
             if self._is_expired(state, now_ms):
@@ -319,12 +319,12 @@ class ProducerStates:
 def check_epoch(state: ProducerState, producer_epoch: int) -> None:
     if producer_epoch < state.producer_epoch:
         raise InvalidProducerEpoch(
-            f"producer {state.producer_id} has epoch {state.producer_epoch}, the batch {producer_epoch}"
+            f"producer {state.producer_id} sent epoch {producer_epoch} (expected at least {state.producer_epoch})"
         )
 
 
 def check_sequence(state: ProducerState, producer_epoch: int, base_sequence: int) -> None:
-    """Raise `OutOfOrderSequenceNumber` unless a batch may follow what the producer wrote last."""
+    """Raise `OutOfOrderSequenceNumber` unless the batch continues the producer's sequence."""
     if producer_epoch != state.producer_epoch:
         if base_sequence != 0 and state.producer_epoch != NO_PRODUCER_EPOCH:
             raise OutOfOrderSequenceNumber(
@@ -337,12 +337,12 @@ def check_sequence(state: ProducerState, producer_epoch: int, base_sequence: int
     expected = 0 if last_sequence == MAX_SEQUENCE else last_sequence + 1
     if base_sequence != expected:
         raise OutOfOrderSequenceNumber(
-            f"producer {state.producer_id} sent sequence {base_sequence} where {expected} was due"
+            f"producer {state.producer_id} sent sequence {base_sequence} (expected {expected})"
         )
 
 
 def add_to_sequence(sequence: int, increment: int) -> int:
-    """Return a sequence further on; -1 (none) stays, 0 follows 2^31 - 1."""
+    """Add to a sequence, wrapping to 0 after 2^31 - 1. `NO_SEQUENCE` is unchanged."""
     if sequence == NO_SEQUENCE:
         return NO_SEQUENCE
     total = sequence + increment
@@ -359,17 +359,17 @@ def encode_snapshot(states: Iterable[ProducerState]) -> bytes:
 def decode_snapshot(data: bytes) -> list[ProducerState]:
     """Read a `.snapshot` file. Raises `CorruptSnapshot`."""
     if len(data) < _SNAPSHOT_HEAD.size + _SNAPSHOT_COUNT.size:
-        raise CorruptSnapshot(f"a producer snapshot of {len(data)} bytes")
+        raise CorruptSnapshot(f"producer snapshot is truncated to {len(data)} bytes")
     version, crc = _SNAPSHOT_HEAD.unpack_from(data)
     if version != _SNAPSHOT_VERSION:
-        raise CorruptSnapshot(f"a producer snapshot of version {version}")
+        raise CorruptSnapshot(f"unsupported producer snapshot version {version} (expected {_SNAPSHOT_VERSION})")
     body = memoryview(data)[_SNAPSHOT_HEAD.size :]
     if crc32c(body) != crc:
-        raise CorruptSnapshot("a producer snapshot with a wrong checksum")
+        raise CorruptSnapshot("producer snapshot fails its checksum")
     (count,) = _SNAPSHOT_COUNT.unpack_from(body)
     entries = body[_SNAPSHOT_COUNT.size :]
     if count < 0 or len(entries) != count * _SNAPSHOT_ENTRY.size:
-        raise CorruptSnapshot(f"a producer snapshot of {count} producers in {len(entries)} bytes")
+        raise CorruptSnapshot(f"producer snapshot declares {count} producers but has {len(entries)} bytes of entries")
     return [_decode_entry(entry) for entry in _SNAPSHOT_ENTRY.iter_unpack(entries)]
 
 

@@ -1,27 +1,21 @@
-"""`load_log`: from the files of one partition to a `PartitionLog`, after a clean stop or any other.
+"""Load one partition's files into a `PartitionLog`, recovering them after an unclean shutdown.
 
-Invariants of a partition's directory, which the code that writes keeps and this module restores:
+Writers maintain these invariants, and recovery restores them:
 
-1. Segments are named after their base offset, and their offsets do not overlap. The last one is active.
-2. After a clean stop (`.kafka_cleanshutdown`) every byte of every `.log` belongs to a whole batch; nothing is checked.
-   Where the newest one has a torn end all the same, as a copy that was cut short may, nothing is appended behind that.
-3. Otherwise that holds below the recovery point only. From its segment on, batches are checked in order, and the first
-   bad one and all behind it go, later segments included: they were never acknowledged as durable.
-4. An index may be missing, short, damaged or another segment's at any time: it says nothing that the log does not say.
-   A transaction index as well, except that one that is gone alone, and altogether, does not show.
-5. A producer snapshot named N holds the producers as of offset N. The newest good one at or below the point where
-   reading begins is taken, and the batches from there are replayed.
-6. `leader-epoch-checkpoint` may be ahead of the log (it is cut) or, after a crash, behind it (epochs are learnt from
-   the batches that are checked). Where it is gone or damaged, all batches tell.
-7. The log starts at the later of the first segment's base offset and its `log-start-offset-checkpoint`.
-8. `.deleted` files are out of use; `.cleaned` and `.tmp` files were not finished, and their originals are there.
-9. Where a flush had failed, what was not on disk before it is written anew first (`failed_flush`).
-10. A `.log.swap` is whole and on disk, and holds all that stays of the segments whose base offsets lie between its own
-    and its end; its index files end in `.swap` or have their names already. The swap is completed, the log file last.
-
-`run_recoveries`: many logs checked at once, on a bounded number of threads.
-
-Each log is one thread's alone, with open files of its own, so nothing here needs a lock.
+* Segments are named after their base offset and do not overlap. The last one is active.
+* After a clean shutdown every `.log` consists of complete batches and is not validated. If the active segment has a
+  torn tail anyway, as in an incomplete copy, the next append truncates it.
+* Otherwise batches are validated from the recovery point's segment on. The first invalid batch and everything after it,
+  including later segments, is removed: it was never acknowledged as durable.
+* Indexes are derived data, rebuilt if missing, truncated, corrupt or from another segment. The loss of a transaction
+  index alone cannot be detected.
+* Producer snapshot N holds the state at offset N. The latest valid one is loaded and later batches are replayed.
+* `leader-epoch-checkpoint` is truncated if it is ahead of the log, extended from the validated batches if it lags, and
+  rebuilt from all batches if it is missing or corrupt.
+* The log start offset is the larger of the first base offset and the one in `log-start-offset-checkpoint`.
+* `.deleted` files are obsolete. `.cleaned` and `.tmp` files are incomplete, and their originals exist.
+* After a failed flush, the affected segments are rewritten first (see `failure_marker`).
+* A `.log.swap` is complete and durable, and replaces the segments in its offset range (see `swap`).
 """
 
 from __future__ import annotations
@@ -70,7 +64,7 @@ _log = logging.getLogger(__name__)
 
 
 class LoadPoint(NamedTuple):
-    """What the checkpoints of a log directory say about one partition."""
+    """One partition's checkpointed state."""
 
     is_clean: bool
     recovery_point: int
@@ -78,7 +72,7 @@ class LoadPoint(NamedTuple):
 
 
 class OffsetBounds(NamedTuple):
-    """Offsets of batches below `trusted` are believed; behind it they rise, up to the `following` segment's base."""
+    """Offsets below `trusted` are not checked. Later ones must increase and stay below the `following` segment."""
 
     trusted: int
     following: int
@@ -98,7 +92,7 @@ def load_log(
 ) -> PartitionLog:
     """Open a partition's directory, which may be empty. Raises `KafkaStorageError`.
 
-    On a thread of its own a log needs `open_files` of its own, until `PartitionLog.share_files`.
+    A recovery thread must pass its own `open_files`; call `PartitionLog.share_files` afterwards.
     """
     try:
         loader = _Loader(host, open_files or host.open_files, partition, directory, config, producer_expiration_ms)
@@ -108,7 +102,7 @@ def load_log(
 
 
 def truncate_log(host: LogHost, log: PartitionLog, offset: int) -> None:
-    """Cut off what stands at and above `offset`, and what is known of producers there. Raises `KafkaStorageError`."""
+    """Truncate a log and its producer state to `offset`. Raises `KafkaStorageError`."""
     expiration_ms = log.producers.expiration_ms
     try:
         log.truncate_to(offset)
@@ -118,12 +112,12 @@ def truncate_log(host: LogHost, log: PartitionLog, offset: int) -> None:
 
 
 class _Loader:
-    """The steps of one load, and what they have found so far."""
+    """The steps and intermediate state of loading one log."""
 
     __slots__ = (
         "_config",
         "_cut_bytes",
-        "_damaged_txn_indexes",
+        "_corrupt_txn_indexes",
         "_directory",
         "_epochs",
         "_host",
@@ -146,7 +140,7 @@ class _Loader:
         self._host = host
         self._open_files = open_files
         self._cut_bytes = 0
-        self._damaged_txn_indexes: list[Segment] = []
+        self._corrupt_txn_indexes: list[Segment] = []
         self._partition = partition
         self._directory = directory
         self._config = config
@@ -163,19 +157,19 @@ class _Loader:
             first_checked = self._first_from(point.recovery_point)
         elif self._segments:
             self._find_end(self._segments[-1])
-        self._make_missing_indexes(self._segments[:first_checked])
+        self._rebuild_missing_indexes(self._segments[:first_checked])
         self._load_producers(self._producers, first_checked)
-        for segment in self._damaged_txn_indexes:
+        for segment in self._corrupt_txn_indexes:
             if self._segments.index(segment) < first_checked:
                 self._rebuild_txn_index(segment)
         self._check_from(first_checked, point.recovery_point)
-        is_begun_here = not self._segments or self._segments[-1].next_offset < point.log_start_offset
-        if is_begun_here:
+        is_reset = not self._segments or self._segments[-1].next_offset < point.log_start_offset
+        if is_reset:
             self._start_at(point.log_start_offset)
-        log_end_offset = _rise_above_index(self._segments[-1])
+        log_end_offset = _end_above_index(self._segments[-1])
         if log_end_offset < point.recovery_point:
             _log.error(
-                "%s ends at %d, and records up to %d were on disk: what is missing was lost",
+                "%s ends at offset %d, below its recovery point %d: the records in between were lost",
                 self._partition,
                 log_end_offset,
                 point.recovery_point,
@@ -195,12 +189,12 @@ class _Loader:
             producers=self._producers,
         )
         log.cut_bytes = self._cut_bytes
-        if is_begun_here:
-            log.unsynced.add_made((), self._name_directories())
+        if is_reset:
+            log.unsynced.add_made((), self._parent_directories())
         return log
 
     def _find_segments(self) -> None:
-        """Take stock of the directory: segments with their sizes, and the newest one's end."""
+        """Finish interrupted swaps, then list the segments and load their transaction indexes."""
         self._names.update(finish_swaps(self._host.filesystem, self._directory))
         bases = sorted(int(name.removesuffix(LOG_SUFFIX)) for name in self._names if _is_segment(name))
         if MARK in self._names:
@@ -217,15 +211,15 @@ class _Loader:
         for segment, following in zip(self._segments, self._segments[1:], strict=False):
             segment.next_offset = following.base_offset
             if any(aborted.last_offset >= segment.next_offset for aborted in segment.txn_index):
-                self._remake_txn_index(segment, "is another segment's")
+                self._mark_txn_index_corrupt(segment, "belongs to another segment")
 
-    def _make_missing_indexes(self, segments: list[Segment]) -> None:
-        """Index good segments anew whose index files are gone. Those that may be damaged get theirs when checked."""
+    def _rebuild_missing_indexes(self, segments: list[Segment]) -> None:
+        """Rebuild missing indexes of the segments that will not be validated."""
         for segment in segments:
             names = {f"{format_offset(segment.base_offset)}{suffix}" for suffix in _INDEX_SUFFIXES}
             if not names <= self._names:
-                if not len(segment.txn_index):  # who took the others may have taken this one, too
-                    self._damaged_txn_indexes.append(segment)
+                if not len(segment.txn_index):  # it may have been deleted with the other indexes
+                    self._corrupt_txn_indexes.append(segment)
                 segment.load_indexes()
                 self._sync_indexes(segment)
 
@@ -239,18 +233,18 @@ class _Loader:
         try:
             segment.txn_index.load()
         except CorruptIndex as error:
-            _log.warning("%s; it is made again", error)
-            self._damaged_txn_indexes.append(segment)
+            _log.warning("%s; rebuilding it", error)
+            self._corrupt_txn_indexes.append(segment)
         else:
             if segment.txn_index.is_short:
-                self._remake_txn_index(segment, "is cut")
+                self._mark_txn_index_corrupt(segment, "is truncated")
 
-    def _remake_txn_index(self, segment: Segment, problem: str) -> None:
-        _log.warning("%s %s; it is made again", segment.txn_index.path, problem)
-        self._damaged_txn_indexes.append(segment)
+    def _mark_txn_index_corrupt(self, segment: Segment, problem: str) -> None:
+        _log.warning("%s %s; rebuilding it", segment.txn_index.path, problem)
+        self._corrupt_txn_indexes.append(segment)
 
     def _rebuild_txn_index(self, segment: Segment) -> None:
-        """Find a segment's aborted transactions again, from the producers as of its beginning."""
+        """Rebuild a transaction index by replaying the segment on the producer state at its base offset."""
         segment.txn_index.clear()
         producers = ProducerStates(_NEVER_MS)
         slot = self._segments.index(segment)
@@ -258,9 +252,9 @@ class _Loader:
         self._replay(producers, segment, segment.base_offset, segment)
 
     def _find_end(self, segment: Segment) -> None:
-        """Find the next offset of the newest segment: from its last index entry, or from the beginning.
+        """Find the active segment's end by scanning from its last index entry.
 
-        Raises `KafkaStorageError` where no batch can stand.
+        Raises `KafkaStorageError` for an invalid batch header.
         """
         try:
             segment.load_indexes()
@@ -279,7 +273,7 @@ class _Loader:
 
     def _note_torn_end(self, segment: Segment, end: int) -> None:
         _log.error(
-            "%s%s, byte %d: no whole batch follows, though the stop was clean; %d bytes go with the next append",
+            "%s%s, byte %d: incomplete batch despite a clean shutdown; the next append truncates %d bytes",
             segment.path,
             LOG_SUFFIX,
             end,
@@ -292,7 +286,7 @@ class _Loader:
         try:
             self._epochs.load()
         except CorruptCheckpoint as error:
-            _log.warning("%s; it is made again from the log", error)
+            _log.warning("%s; rebuilding it from the log", error)
         else:
             if self._epochs.entries or not any(segment.size_bytes for segment in self._segments):
                 return
@@ -300,7 +294,7 @@ class _Loader:
             for segment in self._segments:
                 self._replay_epochs(segment)
         except KafkaError as error:
-            _log.warning("%s: leader epochs are known up to where %s", self._partition, error)
+            _log.warning("%s: leader epochs were only partly rebuilt: %s", self._partition, error)
         self._epochs.store()
 
     def _replay_epochs(self, segment: Segment) -> None:
@@ -312,14 +306,14 @@ class _Loader:
                     self._epochs.replay(batch.partition_leader_epoch, batch.base_offset)
 
     def _first_from(self, recovery_point: int) -> int:
-        """Return the slot of the first segment that may hold unchecked batches."""
+        """Return the index of the segment that contains the recovery point."""
         slot = 0
         while slot + 1 < len(self._segments) and self._segments[slot + 1].base_offset <= recovery_point:
             slot += 1
         return slot
 
     def _load_producers(self, producers: ProducerStates, slot: int) -> None:
-        """Bring the producers up to the segment at `slot`: the newest good snapshot, then the batches behind it."""
+        """Restore producer state up to the segment at `slot`, from a snapshot and the batches after it."""
         segments = self._segments[:slot]
         end = segments[-1].next_offset if segments else 0
         from_offset = self._load_snapshot(producers, end)
@@ -328,7 +322,7 @@ class _Loader:
                 self._replay(producers, segment, from_offset, None)
 
     def _load_snapshot(self, producers: ProducerStates, end: int) -> int:
-        """Load the newest good snapshot at or below `end`; returns its offset. Bad ones are removed."""
+        """Load the latest valid snapshot at or below `end` and return its offset. Deletes corrupt ones."""
         offsets = sorted(int(name.removesuffix(SNAPSHOT_SUFFIX)) for name in self._names if _is_snapshot(name))
         for offset in reversed(offsets):
             path = f"{self._directory}/{format_offset(offset)}{SNAPSHOT_SUFFIX}"
@@ -337,7 +331,7 @@ class _Loader:
             try:
                 states = decode_snapshot(self._host.filesystem.read(path))
             except CorruptSnapshot as error:
-                _log.warning("%s is left out: %s", path, error)
+                _log.warning("deleting %s: %s", path, error)
                 self._host.filesystem.remove(path)
                 self._names.discard(f"{format_offset(offset)}{SNAPSHOT_SUFFIX}")
                 continue
@@ -346,7 +340,7 @@ class _Loader:
         return 0
 
     def reload_producers(self, log: PartitionLog) -> None:
-        """Learn the producers anew of a log that was shortened."""
+        """Rebuild the producer state of a truncated log."""
         self._names.update(self._host.filesystem.list(self._directory))
         self._segments = list(log.segments)
         self._remove_stray_snapshots(log.log_end_offset)
@@ -355,7 +349,7 @@ class _Loader:
         log.producers.note_high_watermark(log.high_watermark)
 
     def _remove_stray_snapshots(self, log_end_offset: int) -> None:
-        """Remove snapshots of what the log has lost, and those that stops within a segment left, but for the newest."""
+        """Delete all snapshots but the latest within the log and those at segment boundaries."""
         offsets = sorted(int(name.removesuffix(SNAPSHOT_SUFFIX)) for name in self._names if _is_snapshot(name))
         newest = max((offset for offset in offsets if offset <= log_end_offset), default=0)
         kept = {newest, *(segment.base_offset for segment in self._segments)}
@@ -366,31 +360,31 @@ class _Loader:
                 self._names.discard(name)
 
     def _replay(self, producers: ProducerStates, segment: Segment, from_offset: int, indexed: Segment | None) -> None:
-        """Learn producers from a segment that is known to be good; `indexed` gets its aborted transactions."""
+        """Replay a valid segment into producer state. `indexed` receives the aborted transactions."""
         file = segment.file.get()
         for span in segment.batches_from(segment.position_of(from_offset)):
             if span.magic >= CURRENT_MAGIC:
                 _learn(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
 
     def _check_from(self, slot: int, recovery_point: int) -> None:
-        """Check the segments from `slot`; behind the first bad batch nothing stays."""
+        """Validate the segments from `slot` on and truncate the log at the first invalid batch."""
         checked = self._segments[slot:]
         known_epochs = self._epochs.entries
-        for place, segment in enumerate(checked):
-            following = checked[place + 1].base_offset if place + 1 < len(checked) else _NEVER
+        for index, segment in enumerate(checked):
+            following = checked[index + 1].base_offset if index + 1 < len(checked) else _NEVER
             trusted = OffsetBounds(recovery_point, following)
             removed = recover_segment(segment, self._producers, self._epochs, trusted)
             if removed:
-                dropped = self._segments[slot + place + 1 :]
+                dropped = self._segments[slot + index + 1 :]
                 self._cut_bytes = removed + sum(later.size_bytes for later in dropped)
                 _log.warning(
-                    "%s: %d bytes cut off, the log ends at %d now",
+                    "%s: truncated %d bytes; the log end offset is now %d",
                     self._partition,
                     self._cut_bytes,
                     segment.next_offset,
                 )
                 self._remove(dropped)
-                del self._segments[slot + place + 1 :]
+                del self._segments[slot + index + 1 :]
                 break
         if checked:
             is_on_disk = not self._cut_bytes and self._segments[-1].next_offset <= recovery_point
@@ -399,9 +393,9 @@ class _Loader:
                 self._epochs.store()
 
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
-        """Bring to disk what counts as durable from now on: a killed process may have left it in memory only.
+        """Sync the recovered segments: a killed process may have left them only in the page cache.
 
-        All is there already where the log ends below its recovery point, but for what was made anew.
+        If the log ends at or below its recovery point, only rebuilt transaction indexes need it.
         """
         if is_on_disk and not any(len(segment.txn_index) for segment in checked):
             return
@@ -414,20 +408,20 @@ class _Loader:
         for segment in checked:
             segment.txn_index.sync()
             self._sync_indexes(segment)
-        for path in self._name_directories():
+        for path in self._parent_directories():
             self._host.filesystem.sync_directory(path)
 
     def _sync_indexes(self, segment: Segment) -> None:
-        """Bring indexes to disk that were made anew: the next start takes them for good, as it does the log."""
+        """Sync rebuilt indexes, which the next startup trusts."""
         for path in segment.take_unsynced_indexes():
             self._host.filesystem.sync_file(path)
 
-    def _name_directories(self) -> list[str]:
-        """Return the directories without whose names a log's files cannot be found."""
+    def _parent_directories(self) -> list[str]:
+        """Return the partition's directory and its parent."""
         return [self._directory, self._directory.rpartition("/")[0]]
 
     def _start_at(self, offset: int) -> None:
-        """Begin an empty log, in place of one that ends before its start."""
+        """Replace all segments with an empty one at `offset`."""
         self._remove(self._segments)
         self._producers.clear()
         segment = self._new_segment(offset)
@@ -441,8 +435,8 @@ class _Loader:
                 self._host.filesystem.remove(path)
 
 
-def _rise_above_index(segment: Segment) -> int:
-    """Return the newest segment's end, raised where damage let offsets go back: its index takes rising ones only."""
+def _end_above_index(segment: Segment) -> int:
+    """Return the active segment's end, raised past its last index entry if corruption made offsets decrease."""
     if len(segment.offset_index):
         segment.next_offset = max(segment.next_offset, segment.offset_index.last_offset + 1)
     return segment.next_offset
@@ -451,9 +445,9 @@ def _rise_above_index(segment: Segment) -> int:
 def recover_segment(
     segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, bounds: OffsetBounds = _ANY_OFFSETS
 ) -> int:
-    """Check every batch of a segment, index it anew, and cut it off at the first bad one.
+    """Validate and reindex a segment, truncating it at the first invalid batch.
 
-    Learns producers, transactions and leader epochs on the way. Returns how many bytes were cut off.
+    Also rebuilds producer state and leader epochs. Returns the number of bytes truncated.
     """
     size_bytes = segment.size_bytes
     file = segment.file.get()
@@ -470,7 +464,7 @@ def recover_segment(
             segment.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
     except (KafkaError, ValueError) as error:
         _log.warning("%s%s: %s", segment.path, LOG_SUFFIX, error)
-    with suppress(ValueError):  # offsets that went back, which Kafka lets pass, too; it ends its start here
+    with suppress(ValueError):  # decreasing offsets, on which Kafka's startup fails here
         segment.end_time_index()
     segment.forget_tail()
     segment.store_indexes()
@@ -481,30 +475,27 @@ def recover_segment(
 
 
 def _check_order(segment: Segment, span: BatchSpan, bounds: OffsetBounds) -> None:
-    """Raise `InvalidRecord` for a batch that does not follow the one before it, in what may not have been on disk.
-
-    Readers of such a batch would go on where they had been, for ever.
-    """
+    """Raise `InvalidRecord` for an out-of-order batch past the recovery point. Consumers would loop on it."""
     if segment.next_offset < bounds.trusted:
         return
     if span.base_offset < segment.next_offset:
         raise InvalidRecord(
-            f"the batch at position {span.position} begins at {span.base_offset}, and {segment.next_offset} comes next"
+            f"the batch at position {span.position} has base offset {span.base_offset} (expected {segment.next_offset})"
         )
     if span.last_offset >= bounds.following:
-        raise InvalidRecord(f"the batch at position {span.position} reaches into segment {bounds.following}")
+        raise InvalidRecord(f"the batch at position {span.position} overlaps segment {bounds.following}")
 
 
 def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch | None:
     """Return the view of a v2 batch, None for an older one. Raises `CorruptMessage`, `InvalidRecord`."""
     if not segment.can_hold(span.last_offset):
-        raise InvalidRecord(f"offset {span.last_offset} does not belong into segment {segment.base_offset}")
+        raise InvalidRecord(f"offset {span.last_offset} is outside the range of segment {segment.base_offset}")
     if span.magic < CURRENT_MAGIC:
         if not LegacyBatch(data).is_crc_valid():
             raise CorruptMessage(f"the message at position {span.position} fails its checksum")
         return None
     if span.size_bytes < HEADER_BYTES:
-        raise CorruptMessage(f"a batch of {span.size_bytes} bytes at position {span.position}")
+        raise CorruptMessage(f"the batch at position {span.position} is too short: {span.size_bytes} bytes")
     batch = RecordBatch(data)
     if not batch.is_crc_valid():
         raise CorruptMessage(f"the batch at position {span.position} fails its checksum")
@@ -536,7 +527,6 @@ def _is_snapshot(name: str) -> bool:
 
 
 def _is_offset(stem: str) -> bool:
-    """Say whether a file is named after an offset; a file of any other name is somebody else's."""
     return stem.isascii() and stem.isdecimal() and int(stem) <= _NEVER
 
 

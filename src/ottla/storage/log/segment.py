@@ -1,14 +1,7 @@
-"""`Segment`: one `.log` file with its three indexes.
+"""A log segment: one `.log` file and its three indexes.
 
-A segment knows where batches lie and what its indexes say; which offsets come next, who may write and when to roll is
-its log's business. Positions are bytes in the file, offsets count records.
-
-Where a batch is found: among the last appended ones from memory (`_TailIndex`), else the offset index gives a position
-at or before it and the batch headers from there are walked with one buffered read.
-
-`SegmentList`: the segments of one log in the order of their offsets, and which of them have indexes in memory.
-
-The last one is the active one; there always is one. Decides nothing about when segments come and go: that is the log's.
+Positions count bytes in the file; offsets count records. Recently appended batches are located from memory. For others,
+headers are scanned from the position that the offset index gives.
 """
 
 from __future__ import annotations
@@ -53,12 +46,12 @@ _WALK_BYTES: Final = 8 * 1024
 _TAIL_BATCHES: Final = 256
 
 _WARM_SEGMENTS: Final = 4
-"""Old segments of one log whose indexes may stay in memory."""
+"""How many inactive segments of a log keep their indexes in memory."""
 
 
 @final
 class BatchSpan:
-    """Where a batch lies. `last_offset` of a magic 0 or 1 message set is its wrapper's offset."""
+    """The location of a batch. For magic 0 and 1, `last_offset` is the wrapper message's offset."""
 
     __slots__ = ("base_offset", "last_offset", "magic", "max_timestamp_ms", "position", "size_bytes")
 
@@ -75,10 +68,7 @@ class BatchSpan:
 
 @final
 class SegmentSlice:
-    """What a read of one segment gives: a run of bytes that begins with a batch and may end within one.
-
-    `available_bytes` is how long it would be without a limit of bytes.
-    """
+    """A byte range that begins at a batch and may end inside one. `available_bytes` ignores the size limit."""
 
     __slots__ = ("available_bytes", "is_first_batch_cut", "position", "size_bytes")
 
@@ -90,14 +80,14 @@ class SegmentSlice:
 
 
 def format_offset(offset: int) -> str:
-    """Return an offset as it stands in file names: 20 digits."""
+    """Format an offset for a file name: 20 digits."""
     return f"{offset:0{OFFSET_DIGITS}d}"
 
 
 def walk_batches(file: File, position: int, end: int) -> Iterator[BatchSpan]:
-    """Yield the batches from `position`, reading headers only; ends before a torn batch.
+    """Yield the batches from `position`, reading only headers. Stops before an incomplete batch.
 
-    Raises `KafkaStorageError` where no batch can begin.
+    Raises `KafkaStorageError` for an invalid batch length.
     """
     window = b""
     window_position = position
@@ -110,7 +100,7 @@ def walk_batches(file: File, position: int, end: int) -> Iterator[BatchSpan]:
                 window = window.ljust(_WALK_HEAD.size, b"\0")
         base_offset, length, magic, last_offset_delta, max_timestamp_ms = _WALK_HEAD.unpack_from(window, at)
         if length < _MIN_LENGTH:
-            raise KafkaStorageError(f"no batch begins at position {position}: it would be {length} bytes long")
+            raise KafkaStorageError(f"invalid batch length {length} at position {position} (minimum {_MIN_LENGTH})")
         size_bytes = length + LOG_OVERHEAD_BYTES
         if position + size_bytes > end:
             return
@@ -165,7 +155,7 @@ class Segment:
         config: LogConfig,
         ending: str = "",
     ) -> None:
-        """`ending` comes behind the names of all files, see `take_names`."""
+        """`ending` is appended to all file names, for example `.cleaned`."""
         self._filesystem = filesystem
         self.base_offset = base_offset
         self.path = path = f"{directory}/{format_offset(base_offset)}"
@@ -182,9 +172,9 @@ class Segment:
         """Largest timestamp of the first batch, from which `segment.ms` counts."""
         self.created_ms = 0
         self.is_full = self.offset_index.is_full or self.time_index.is_full
-        """True when an index has no room for another entry, or nothing else may be appended."""
+        """True if the log must roll before the next append: an index is full or the tail is torn."""
         self.has_torn_end = False
-        """True when bytes that are no whole batch follow in the file. They stay until a log has something to append."""
+        """True if the file ends in an incomplete batch, which is kept until the next append."""
         self._has_indexes = True
         self._index_interval_bytes = config.index_interval_bytes
         self._bytes_since_index_entry = 0
@@ -193,7 +183,7 @@ class Segment:
 
     @property
     def roll_timestamp_ms(self) -> int:
-        """From when `segment.ms` counts: the first batch's time, or when it has none, the segment's own."""
+        """The time from which `segment.ms` counts: the first batch's timestamp, or else the creation time."""
         timestamp_ms = self.rolling_timestamp_ms
         return self.created_ms if timestamp_ms is None or timestamp_ms < 0 else timestamp_ms
 
@@ -217,24 +207,24 @@ class Segment:
         self.note_batch(len(batch), last_offset, max_timestamp_ms)
 
     def append_all(self, batches: list[memoryview | bytearray], facts: list[BatchMetadata]) -> None:
-        """Write several batches at the end at once, of each of which there is a fact.
+        """Append several batches with one write. The caller has checked that they fit.
 
-        Raises `OSError`; then none is noted. A log looks beforehand whether there is room for all of them.
+        Raises `OSError`, in which case none is indexed.
         """
         self.file.get().append_all(batches)
         for at in range(len(batches)):
             self.note_batch(len(batches[at]), facts[at].last_offset, facts[at].max_timestamp_ms)
 
     def has_index_room(self, batches: int) -> bool:
-        """True when the indexes take so many entries more."""
+        """True if both indexes can take an entry for each of `batches`."""
         return self.offset_index.room >= batches and self.time_index.room > batches
 
     def note_batch(
         self, size_bytes: int, last_offset: int, max_timestamp_ms: int, *, beyond_limit: bool = False
     ) -> None:
-        """Take a batch that stands at the end of the file into sizes and indexes (recovery does this too).
+        """Update the size and indexes for a batch at the end of the file. Also used by recovery.
 
-        `beyond_limit` lets the indexes outgrow theirs, for what was written when it was higher: it tells when to roll.
+        `beyond_limit` lets the indexes exceed `segment.index.bytes`, which may have been larger at write time.
         """
         position = self.size_bytes
         self.size_bytes = position + size_bytes
@@ -262,12 +252,12 @@ class Segment:
         self.is_full = self.has_torn_end or self.offset_index.is_full or self.time_index.is_full
 
     def end_time_index(self) -> None:
-        """Add the last time entry, for which one slot is kept. Raises `ValueError` where offsets went back."""
+        """Add the final time index entry in its reserved slot. Raises `ValueError` if offsets decreased."""
         self.time_index.maybe_append(self.max_timestamp_ms, self.offset_of_max_timestamp, use_last_slot=True)
         self._note_fullness()
 
     def create(self, config: LogConfig) -> None:
-        """Make the file, with room for what will come where that is asked for. Raises `OSError`; then none is made."""
+        """Create the file, preallocated if configured. Raises `OSError` and leaves no file then."""
         file = self.file.get()
         if config.preallocate:
             try:
@@ -278,12 +268,12 @@ class Segment:
                 raise
 
     def trim(self) -> None:
-        """Give back the room that was reserved and is not used, or what stands there and is no batch."""
+        """Release unused preallocated space and truncate a torn tail."""
         self.file.get().truncate(self.size_bytes)
         self.has_torn_end = False
 
     def become_inactive(self) -> None:
-        """Bring the indexes to disk, with a last time index entry, as no append will follow."""
+        """Finish and write the indexes, as no append will follow."""
         self.load_indexes()
         self.end_time_index()
         self.store_indexes()
@@ -295,35 +285,35 @@ class Segment:
             self.time_index.store()
 
     def take_unsynced_indexes(self) -> list[str]:
-        """Return the index files that the disk may not have as they are, once: whoever asks syncs them."""
+        """Return the index files that need a sync, which the caller must then perform."""
         return self.offset_index.take_unsynced() + self.time_index.take_unsynced()
 
     def take_names(self, ending: str = "") -> None:
-        """Use from now on the names to which somebody renames, or has renamed, the files."""
+        """Use file names with this suffix from now on. The caller renames the files."""
         self.file.path = self.path + LOG_SUFFIX + ending
         self.offset_index.path = self.path + OFFSET_INDEX_SUFFIX + ending
         self.time_index.path = self.path + TIME_INDEX_SUFFIX + ending
         self.txn_index.path = self.path + TXN_INDEX_SUFFIX + ending
 
     def take_directory(self, directory: str) -> None:
-        """Use from now on the files of these names in another directory, or of a directory that was renamed."""
+        """Use the files in another directory from now on."""
         self.path = f"{directory}/{format_offset(self.base_offset)}"
         self.take_names()
 
     def forget_tail(self) -> None:
-        """Drop what is kept in memory about the last appended batches; headers are walked instead."""
+        """Drop the in-memory positions of recent batches."""
         self._tail_offsets = []
         self._tail_positions = []
 
     # ---- opening and closing
 
     def attach(self, size_bytes: int) -> None:
-        """Begin with a file that is there: its size is known, its indexes are read when first needed."""
+        """Adopt an existing file. Its indexes are loaded on first use."""
         self.size_bytes = size_bytes
         self._has_indexes = False
 
     def start_over(self) -> None:
-        """Begin as an empty segment whose indexes replace what the files hold, for `note_batch` to fill again."""
+        """Reset the in-memory state to empty, so that `note_batch` can rebuild the indexes."""
         self._has_indexes = True
         self.offset_index.clear()
         self.time_index.clear()
@@ -338,7 +328,7 @@ class Segment:
         return self._has_indexes
 
     def load_indexes(self) -> None:
-        """Read the index files; those that are missing or damaged are made anew from the log. Raises `OSError`."""
+        """Load the indexes, rebuilding missing or corrupt ones from the log. Raises `OSError`."""
         if self._has_indexes:
             return
         try:
@@ -357,14 +347,14 @@ class Segment:
         self._has_indexes = True
 
     def _check_against_log(self) -> None:
-        """Raise `CorruptIndex` for indexes that are good ones, of another log, or empty where they cannot be.
+        """Raise `CorruptIndex` for well-formed indexes that belong to another log or are wrongly empty.
 
-        Looks at what their last entries point to; the log itself is not checked here.
+        Only the batches that their last entries point to are examined.
         """
         first = next(self.batches_from(0), None)
         if first is None:
             if len(self.offset_index) or len(self.time_index):
-                raise CorruptIndex(f"{self.offset_index.path} is of another log")
+                raise CorruptIndex(f"{self.offset_index.path} belongs to another log")
             return
         indexed = self.offset_index.lookup(self.offset_index.last_offset)
         if not len(self.offset_index) and self.size_bytes > max(first.size_bytes, 2 * self._index_interval_bytes):
@@ -379,18 +369,18 @@ class Segment:
             near = self.offset_index.lookup(last.offset).position
             timed = next((span for span in self.batches_from(near) if span.last_offset >= last.offset), None)
         except KafkaStorageError as error:
-            raise CorruptIndex(f"{self.offset_index.path} is of another log: {error}") from error
+            raise CorruptIndex(f"{self.offset_index.path} belongs to another log: {error}") from error
         if pointed_to is None or (len(self.offset_index) and pointed_to.base_offset > indexed.offset):
-            raise CorruptIndex(f"{self.offset_index.path} is of another log")
+            raise CorruptIndex(f"{self.offset_index.path} belongs to another log")
         if len(self.time_index) and (timed is None or timed.max_timestamp_ms != last.timestamp_ms):
-            raise CorruptIndex(f"{self.time_index.path} is of another log")
+            raise CorruptIndex(f"{self.time_index.path} belongs to another log")
 
     def _rebuild_indexes(self) -> None:
-        """Index the file anew from its batch headers."""
+        """Rebuild the indexes from the batch headers."""
         size_bytes, next_offset = self.size_bytes, self.next_offset
         self.start_over()
         for span in walk_batches(self.file.get(), 0, size_bytes):
-            if span.last_offset < self.next_offset:  # damage that no checksum shows; indexes take rising offsets only
+            if span.last_offset < self.next_offset:  # corruption that the CRC misses; index offsets must increase
                 self.size_bytes += span.size_bytes
                 continue
             self.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
@@ -400,19 +390,19 @@ class Segment:
         self.forget_tail()
 
     def load_timestamps(self) -> None:
-        """Make `max_timestamp_ms` right; costs a read of the index once."""
+        """Make `max_timestamp_ms` valid, loading the indexes if necessary."""
         if self.max_timestamp_ms == NO_TIMESTAMP_MS:
             self.load_indexes()
 
     def unload_indexes(self) -> None:
-        """Give the memory back; the files are up to date for a segment that is not active."""
+        """Write the indexes of an inactive segment and free their memory."""
         self.store_indexes()
         self._has_indexes = False
         self.offset_index.unload()
         self.time_index.unload()
 
     def retire(self) -> None:
-        """Close the file, with its last reader."""
+        """Close the file once its last lease ends."""
         self.file.retire()
 
     def paths(self) -> list[str]:
@@ -420,11 +410,11 @@ class Segment:
         return [self.path + suffix for suffix in suffixes]
 
     def all_paths(self) -> list[str]:
-        """The segment's own files, and the producers as of its base."""
+        """Return the segment's files and the producer snapshot at its base offset."""
         return [*self.paths(), self.path + SNAPSHOT_SUFFIX]
 
     def take_side_paths(self) -> list[str]:
-        """Return the files beside the log, for whoever syncs them: indexes, and the producers as of the end."""
+        """Return the indexes and the end-offset producer snapshot, which the caller must sync."""
         snapshot = f"{self.path[:-OFFSET_DIGITS]}{format_offset(self.next_offset)}{SNAPSHOT_SUFFIX}"
         return [*self.take_unsynced_indexes(), self.path + TXN_INDEX_SUFFIX, snapshot]
 
@@ -434,7 +424,7 @@ class Segment:
         return walk_batches(self.file.get(), position, self.size_bytes)
 
     def locate(self, offset: int) -> BatchSpan | None:
-        """Return the first batch whose last offset is at or above `offset`; None behind the last batch."""
+        """Return the first batch whose last offset is at or above `offset`, or None."""
         if offset >= self.next_offset:
             return None
         if self._tail_offsets and offset > self._tail_offsets[0]:
@@ -446,7 +436,7 @@ class Segment:
         return None
 
     def _locate_in_tail(self, offset: int) -> BatchSpan:
-        """Find a batch behind the first of the tail. Its base offset is told as if the log had no gap before it."""
+        """Locate a recent batch from memory. Its base offset assumes that no gap precedes it."""
         slot = bisect_left(self._tail_offsets, offset)
         position = self._tail_positions[slot]
         end = self._tail_positions[slot + 1] if slot + 1 < len(self._tail_positions) else self.size_bytes
@@ -455,17 +445,17 @@ class Segment:
         return BatchSpan(position, end - position, base_offset, last_offset, NO_TIMESTAMP_MS, CURRENT_MAGIC)
 
     def position_of(self, offset: int) -> int:
-        """Return the position of the batch that holds `offset`; the size of the file behind the last one."""
+        """Return the position of the batch that contains `offset`, or the file size past the last batch."""
         if offset >= self.next_offset:
             return self.size_bytes
         span = self.locate(offset)
         return self.size_bytes if span is None else span.position
 
     def read(self, offset: int, limit: ReadLimit) -> SegmentSlice | None:
-        """Return the run of bytes from the batch that holds `offset`; None when no batch of the segment does.
+        """Return the byte range from the batch that contains `offset`, or None past the last batch.
 
-        The run ends at `up_to_offset` or after `max_bytes`, wherever that is, as Kafka's does; with
-        `at_least_one_batch` the first batch is whole whatever its size.
+        As in Kafka, the range ends at `up_to_offset` or after `max_bytes`, even inside a batch. With
+        `at_least_one_batch` the first batch is always complete.
         """
         max_bytes = limit.max_bytes
         first = self.locate(offset)
@@ -479,13 +469,13 @@ class Segment:
         return SegmentSlice(first.position, min(size_bytes, available), available, is_first_batch_cut=is_cut)
 
     def upper_bound_offset(self, position: int) -> int | None:
-        """Return an offset that bounds what a read up to `position` can hold; None when the index knows none."""
+        """Return an upper bound for the offsets before `position`, or None if the index has none."""
         self.load_indexes()
         entry = self.offset_index.find_upper_bound(position)
         return None if entry is None else entry.offset
 
     def truncate_to(self, offset: int) -> int:
-        """Cut off the batch that holds `offset` and all after it; returns how many bytes that were."""
+        """Remove the batch that contains `offset` and all later ones. Returns the number of bytes removed."""
         self.load_indexes()
         self.forget_tail()
         span = self.locate(offset)
@@ -514,7 +504,7 @@ class SegmentList:
 
     def __init__(self, segments: list[Segment]) -> None:
         self.all = segments
-        """To be read by others, and changed here."""
+        """Read-only for callers."""
         self._bases = [segment.base_offset for segment in segments]
         self._warm: list[Segment] = []
 
@@ -526,10 +516,9 @@ class SegmentList:
     def size_bytes(self) -> int:
         return sum(segment.size_bytes for segment in self.all)
 
-    # ---- finding
 
     def holding(self, offset: int) -> Iterator[Segment]:
-        """Yield the segment that holds `offset` and those after it, with their indexes at hand."""
+        """Yield the segment that contains `offset` and all later ones."""
         if offset >= self._bases[-1]:
             yield self.active
             return
@@ -542,7 +531,7 @@ class SegmentList:
         return max(bisect_right(self._bases, offset) - 1, 0)
 
     def keep_warm(self, segment: Segment) -> None:
-        """Remember a segment whose indexes are about to be loaded; those of the longest unused go."""
+        """Register a segment whose indexes are about to be loaded, evicting the oldest loaded ones."""
         active = self.active
         if segment.has_indexes or segment is active:
             return
@@ -554,11 +543,11 @@ class SegmentList:
 
     @property
     def has_aborted(self) -> bool:
-        """True where any transaction was aborted."""
+        """True if any segment has an aborted transaction."""
         return any(len(segment.txn_index) for segment in self.all)
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that touch [first_offset, up_to_offset), in the order of their markers."""
+        """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
         aborted: list[AbortedTransaction] = []
         for slot in range(self._slot(first_offset), len(self.all)):
             collected = self.all[slot].txn_index.collect(first_offset, up_to_offset)
@@ -567,27 +556,26 @@ class SegmentList:
                 break
         return aborted
 
-    # ---- coming and going
 
     def add(self, segment: Segment) -> None:
-        """Begin a new active segment."""
+        """Add a new active segment."""
         self.all.append(segment)
         self._bases.append(segment.base_offset)
 
     def drop_active(self) -> Segment:
-        """Take the active segment away; the one before it is active again."""
+        """Remove the active segment; its predecessor becomes active."""
         self._bases.pop()
-        return self._let_go(self.all.pop())
+        return self._retire(self.all.pop())
 
     def replace(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
-        """Put segments, or none, in the place of others that follow each other."""
+        """Replace consecutive segments with `new`, which may be empty."""
         first = self.all.index(old[0])
         self.all[first : first + len(old)] = new
         self._bases[:] = [segment.base_offset for segment in self.all]
         for segment in old:
-            self._let_go(segment)
+            self._retire(segment)
 
-    def _let_go(self, segment: Segment) -> Segment:
+    def _retire(self, segment: Segment) -> Segment:
         if segment in self._warm:
             self._warm.remove(segment)
         segment.retire()

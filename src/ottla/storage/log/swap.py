@@ -1,12 +1,12 @@
-"""How compacted segments take the place of their originals, so that a crash at any point leaves one or the other.
+"""Crash-safe replacement of segments with their compacted version.
 
-1. The new segment is written to files that end in `.cleaned`, which are synced.
-2. Its index files, and last its log, are renamed to `.swap`; the directory is synced. From here on the swap happens.
-3. The originals are renamed to `.deleted`, the oldest first, and the directory is synced after each: no crash keeps an
-   older one without those behind it, which may hold a tombstone for something in it.
-4. The `.swap` files get their names, the indexes first; the directory is synced; then the log; synced once more.
+1. The new segment is written to `.cleaned` files and synced.
+2. Its indexes, then its log, are renamed to `.swap` and the directory is synced. This commits the swap.
+3. The originals are renamed to `.deleted`, oldest first, with a directory sync after each. A crash therefore
+   never keeps a record while losing a later tombstone for it.
+4. The indexes, then the log, lose the `.swap` suffix, with a directory sync after each.
 
-`finish_swaps` does at a start what was left undone: before the end of step 2 the originals stay, after it they go.
+At startup, `finish_swaps` completes committed swaps and rolls back the others.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ def announce_swap(filesystem: FileSystem, directory: str, base_offset: int) -> N
 
 
 def withdraw(filesystem: FileSystem, directory: str, bases: Sequence[int]) -> None:
-    """Remove the `.cleaned` files of a swap that does not happen. Raises `OSError`."""
+    """Delete the `.cleaned` files of an aborted swap. Raises `OSError`."""
     for base_offset in bases:
         for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
             filesystem.remove(f"{directory}/{format_offset(base_offset)}{suffix}{CLEANED_SUFFIX}")
 
 
 def put_originals_aside(filesystem: FileSystem, directory: str, bases: Sequence[int], base_offset: int) -> list[str]:
-    """Step 3; returns the new names, all of which end in `.deleted`. Raises `OSError`.
+    """Step 3. Returns the `.deleted` paths. Raises `OSError`.
 
-    A producer snapshot goes with its segment, but not the one where the new segment begins.
+    Producer snapshots are deleted with their segments, except the one at the new segment's base offset.
     """
     renamed: list[str] = []
     for original in bases:
@@ -78,7 +78,7 @@ def complete_swap(filesystem: FileSystem, directory: str, base_offset: int) -> N
     for suffix in INDEX_SUFFIXES:
         if filesystem.exists(path + suffix + SWAP_SUFFIX):
             filesystem.rename(path + suffix + SWAP_SUFFIX, path + suffix)
-        else:  # what stands there is the original's
+        else:  # an index under this name belongs to the original
             filesystem.remove(path + suffix)
     filesystem.sync_directory(directory)
     filesystem.rename(path + LOG_SUFFIX + SWAP_SUFFIX, path + LOG_SUFFIX)
@@ -86,7 +86,7 @@ def complete_swap(filesystem: FileSystem, directory: str, base_offset: int) -> N
 
 
 def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
-    """Leave only whole segments in a partition's directory; returns the names that are there then.
+    """Complete committed swaps, delete temporary files and return the remaining file names.
 
     Raises `OSError`, `KafkaStorageError`.
     """
@@ -98,14 +98,14 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
         names.remove(name)
     for base_offset, end in zip(swaps, ends, strict=True):
         replaced = [base for base in _offsets(names, LOG_SUFFIX) if base_offset <= base < max(end, base_offset + 1)]
-        _log.warning("%s: the swap of segment %d is completed", directory, base_offset)
+        _log.warning("%s: completing the interrupted swap of segment %d", directory, base_offset)
         for path in put_originals_aside(filesystem, directory, replaced, base_offset):
             filesystem.remove(path)
         complete_swap(filesystem, directory, base_offset)
     if swaps:
         names = set(filesystem.list(directory))
     for name in [name for name in names if name.endswith(SWAP_SUFFIX)]:
-        original = name.removesuffix(SWAP_SUFFIX)  # it may have been this one's or its successor's
+        original = name.removesuffix(SWAP_SUFFIX)  # it could belong to either version of the segment
         for path in (name, original):
             filesystem.remove(f"{directory}/{path}")
             names.discard(path)
@@ -118,9 +118,9 @@ def _offsets(names: set[str], suffix: str) -> list[int]:
 
 
 def _end_of_swap(filesystem: FileSystem, directory: str, base_offset: int) -> int:
-    """Return one past the last offset of a segment that waits for its name.
+    """Return the end offset of a `.swap` segment.
 
-    Raises `KafkaStorageError` where it is not whole: it was synced before it got this name, so that a disk went wrong.
+    Raises `KafkaStorageError` if it is corrupt. It was synced before the rename, so that means a disk fault.
     """
     path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{SWAP_SUFFIX}"
     file = filesystem.open(path)
@@ -132,13 +132,13 @@ def _end_of_swap(filesystem: FileSystem, directory: str, base_offset: int) -> in
             if not batch.is_crc_valid():
                 break
             end, whole_bytes = span.last_offset + 1, span.position + span.size_bytes
-    except KafkaError:  # none can begin there
+    except KafkaError:  # invalid batch header
         pass
     finally:
         file.close()
     if whole_bytes != size_bytes:
         raise KafkaStorageError(
-            f"{path} is damaged at byte {whole_bytes}; remove it if the segments from {base_offset} on that it was to "
-            "replace are there"
+            f"{path} is corrupt at byte {whole_bytes}; remove it if the original segments from offset {base_offset} "
+            "still exist"
         )
     return end

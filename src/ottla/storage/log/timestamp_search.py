@@ -1,11 +1,7 @@
-"""From times to offsets within one segment: what ListOffsets asks.
+"""Offset lookup by timestamp, for ListOffsets.
 
-The time index gives an offset before which nothing is as new as asked, the offset index a position for it; from there
-batch headers are walked, and only the batch that must hold the answer is opened.
-
-From times to offsets within one log: ListOffsets, special timestamps included.
-
-Which segment is asked is decided here; where in it the answer stands is `timestamps`' business.
+The segment is chosen by its largest timestamp. Its time index gives a starting offset and its offset index a position.
+Batches are scanned from there, and only one that can contain the result is decoded.
 """
 
 from __future__ import annotations
@@ -29,7 +25,7 @@ from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
 
 
 def find_timestamp(segment: Segment, timestamp_ms: int, from_offset: int) -> TimestampOffset | None:
-    """Return the first record at or above `from_offset` that is as new as `timestamp_ms`."""
+    """Return the first record at or above `from_offset` with a timestamp of at least `timestamp_ms`."""
     segment.load_indexes()
     indexed_offset = segment.time_index.lookup(timestamp_ms).offset
     position = segment.offset_index.lookup(max(indexed_offset, from_offset)).position
@@ -44,9 +40,9 @@ def find_timestamp(segment: Segment, timestamp_ms: int, from_offset: int) -> Tim
 
 
 def find_max_timestamp(segment: Segment, from_offset: int = 0) -> TimestampOffset | None:
-    """Return the first record at or above `from_offset` that no other one there is newer than.
+    """Return the first record with the largest timestamp at or above `from_offset`.
 
-    Where the segment's largest timestamp is below `from_offset`, all batches above it are looked at.
+    If the segment's largest timestamp is below `from_offset`, all later batches are scanned.
     """
     segment.load_indexes()
     found = None
@@ -69,7 +65,7 @@ def _find_newest_above(segment: Segment, from_offset: int) -> TimestampOffset | 
 
 
 def _find_newest(batch: RecordBatch | LegacyBatch, from_offset: int) -> TimestampOffset | None:
-    """Return the first of a batch's newest records at or above an offset."""
+    """Return the batch's first record with the largest timestamp at or above an offset."""
     records = [record for record in batch.records() if record.offset >= from_offset]
     newest = max(records, key=lambda record: record.timestamp, default=None)
     return None if newest is None else TimestampOffset(newest.timestamp, newest.offset, _epoch_of(batch))
@@ -86,7 +82,7 @@ def _epoch_of(batch: RecordBatch | LegacyBatch) -> int:
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
-    """Answer ListOffsets for a log, see `engine.RecordLog.offset_for_timestamp`. Raises `OSError`."""
+    """See `engine.RecordLog.offset_for_timestamp`. Raises `OSError`."""
     if timestamp_ms in (EARLIEST_TIMESTAMP, EARLIEST_LOCAL_TIMESTAMP):
         return TimestampOffset(NO_TIMESTAMP_MS, log.log_start_offset, _earliest_epoch(log))
     if timestamp_ms == LATEST_TIMESTAMP:
@@ -106,7 +102,7 @@ def _earliest_epoch(log: PartitionLog) -> int:
 
 
 def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
-    """Return the first record that no other one is newer than."""
+    """Return the log's first record with the largest timestamp."""
     for segment in log.segments:
         segment.load_timestamps()
     newest = max(log.segments, key=lambda segment: segment.max_timestamp_ms)
@@ -120,7 +116,7 @@ def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
 
 
 def _find_first(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:
-    """Return the first record that is as new as asked."""
+    """Return the log's first record with a timestamp of at least `timestamp_ms`."""
     for segment in log.segments:
         segment.load_timestamps()
         if segment.max_timestamp_ms >= timestamp_ms:

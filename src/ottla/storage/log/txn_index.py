@@ -1,8 +1,8 @@
-"""`TransactionIndex`: the aborted transactions whose markers lie in one segment.
+"""The transaction index: the aborted transactions whose markers are in one segment.
 
-A `.txnindex` file exists only when there is an entry. Entries are 34 bytes, big-endian: version 0 (2 bytes), producer
-id, first offset, last offset (the abort marker's), last stable offset as of the marker. They stand in the order of
-their last offsets, which is why a scan may stop at the first one whose last stable offset reaches past the range.
+A `.txnindex` file exists only if it has entries. Each is 34 bytes, big-endian: version 0 (2 bytes), producer id, first
+offset, last offset (the marker's), and the last stable offset at the marker. Entries are ordered by last offset, so a
+scan can stop at the first whose last stable offset is past the range.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ class AbortedTxn(NamedTuple):
 
 
 class CollectedTxns(NamedTuple):
-    """Aborted transactions that touch a range, and whether later segments need not be asked."""
+    """Aborted transactions that overlap a range. With `is_complete`, later segments have no more."""
 
     aborted: list[AbortedTxn]
     is_complete: bool
 
 
 class TransactionIndex:
-    """The aborted transactions of one segment; few, so they are kept as they are and written at once."""
+    """The aborted transactions of one segment, kept in memory and written on every change."""
 
     __slots__ = ("_entries", "_filesystem", "_start_offset", "is_short", "path")
 
@@ -44,7 +44,7 @@ class TransactionIndex:
         self._filesystem = filesystem
         self._start_offset = start_offset
         self.is_short = False
-        """True when the loaded file was cut, or is empty: files are made for what is in them."""
+        """True if the loaded file was truncated. An empty file counts, because none is created empty."""
         self._entries: list[AbortedTxn] = []
 
     def __len__(self) -> int:
@@ -54,14 +54,14 @@ class TransactionIndex:
         return iter(self._entries)
 
     def append(self, aborted: AbortedTxn) -> None:
-        """Add the transaction of a marker. Raises `ValueError` when its last offset does not rise."""
+        """Add an aborted transaction. Raises `ValueError` unless its last offset increases."""
         if self._entries and aborted.last_offset <= self._entries[-1].last_offset:
             raise ValueError(f"{self.path}: last offset {aborted.last_offset} is not above the previous one")
         self._entries.append(aborted)
         self._store()
 
     def collect(self, fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
-        """Return what a read of [fetch_offset, upper_bound_offset) must know."""
+        """Return the aborted transactions that overlap [fetch_offset, upper_bound_offset)."""
         found: list[AbortedTxn] = []
         for aborted in self._entries:
             if aborted.last_offset >= fetch_offset and aborted.first_offset < upper_bound_offset:
@@ -71,14 +71,14 @@ class TransactionIndex:
         return CollectedTxns(found, is_complete=False)
 
     def truncate_to(self, offset: int) -> None:
-        """Drop the transactions whose markers lie at or above `offset`."""
+        """Drop the transactions whose markers are at or above `offset`."""
         kept = [aborted for aborted in self._entries if aborted.last_offset < offset]
         if len(kept) != len(self._entries):
             self._entries = kept
             self._store()
 
     def sync(self) -> bool:
-        """Bring the entries to disk; False when there are none."""
+        """Sync the file. Returns False if there are no entries."""
         if self._entries:
             self._filesystem.sync_file(self.path)
         return bool(self._entries)
@@ -88,9 +88,9 @@ class TransactionIndex:
         self._filesystem.remove(self.path)
 
     def load(self) -> None:
-        """Read the file, if there is one; half an entry at the end is left out, see `is_short`.
+        """Read the file if it exists. A partial last entry is ignored and sets `is_short`.
 
-        Raises `CorruptIndex` for an unknown version or a transaction that ends before the segment begins.
+        Raises `CorruptIndex` for an unknown version or impossible offsets.
         """
         self._entries.clear()
         self.is_short = False
@@ -101,7 +101,7 @@ class TransactionIndex:
         self.is_short = len(data) != len(whole) or not whole
         for version, producer_id, first_offset, last_offset, last_stable_offset in _ENTRY.iter_unpack(whole):
             if version > _VERSION or version < 0:
-                raise CorruptIndex(f"{self.path} has an entry of version {version}")
+                raise CorruptIndex(f"{self.path} has unsupported version {version} (expected {_VERSION})")
             self._entries.append(AbortedTxn(producer_id, first_offset, last_offset, last_stable_offset))
         self.check_sane()
 
@@ -110,7 +110,7 @@ class TransactionIndex:
         for aborted in self._entries:
             if aborted.last_offset < self._start_offset or aborted.last_offset <= aborted.first_offset:
                 raise CorruptIndex(
-                    f"{self.path} has a transaction from {aborted.first_offset} to {aborted.last_offset}"
+                    f"{self.path} has an invalid transaction from offset {aborted.first_offset} to {aborted.last_offset}"
                 )
 
     def _store(self) -> None:

@@ -1,8 +1,7 @@
-"""Kafka's small text files: offset checkpoints, and `partition.metadata`.
+"""Kafka's checkpoint files and `partition.metadata`.
 
-A checkpoint file is a version line ("0"), a line with the number of rows, and the rows; an empty file is an empty
-checkpoint. Files are replaced atomically. A file that cannot be read as such raises `CorruptCheckpoint` with its path:
-whether that ends a start or is repaired is the caller's decision.
+A checkpoint has a version line ("0"), a row count and the rows; an empty file has no rows. Files are replaced
+atomically. An invalid file raises `CorruptCheckpoint`, and the caller decides whether that fails startup.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ def parse_checkpoint(text: str, path: str, columns: int) -> list[list[str]]:
     expected = _parse_int(lines[1], path) if len(lines) > 1 else -1
     rows = [line.split() for line in lines[2:]]
     if expected != len(rows):
-        raise CorruptCheckpoint(f"{path} announces {expected} rows and has {len(rows)}")
+        raise CorruptCheckpoint(f"{path} declares {expected} rows but has {len(rows)}")
     for row in rows:
         if len(row) != columns:
             raise CorruptCheckpoint(f"{path} has a row of {len(row)} columns instead of {columns}")
@@ -100,7 +99,7 @@ def write_offsets(filesystem: FileSystem, path: str, offsets: Mapping[TopicParti
 def _parse_entry(line: str, name: str, path: str) -> str:
     found, separator, value = line.partition(": ")
     if not separator or found != name:
-        raise CorruptCheckpoint(f"{path} has the line {line!r} where {name} belongs")
+        raise CorruptCheckpoint(f"{path} has the line {line!r} (expected {name})")
     return value
 
 
@@ -113,5 +112,5 @@ def _parse_uuid(text: str, path: str) -> TopicId:
 
 def _parse_int(text: str, path: str) -> int:
     if not re.fullmatch(r"[+-]?[0-9]+", text.strip()):
-        raise CorruptCheckpoint(f"{path} has {text!r} where a number belongs")
+        raise CorruptCheckpoint(f"{path} has {text!r} (expected a number)")
     return int(text)

@@ -1,8 +1,7 @@
-"""`Checkpointer`: writes the offset checkpoints of the log directories, on a thread, one round at a time.
+"""Writes the log directories' offset checkpoints on a thread, one round at a time.
 
-A checkpoint is a promise to the next start: everything below a recovery point is on disk. So the numbers are taken on
-the loop, after the flush that they speak of, and only then written. What has not changed since the last round is not
-written again; an idle broker leaves its disk alone.
+Recovery trusts everything below a recovery point, so offsets are collected on the event loop after their flush.
+Unchanged files are not rewritten, and an idle broker writes nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class Checkpoint(NamedTuple):
-    """One checkpoint file as it should be."""
+    """The desired content of one checkpoint file."""
 
     directory: LogDirectory
     name: str
@@ -30,19 +29,19 @@ class Checkpoint(NamedTuple):
 class Checkpointer:
     """Keeps the checkpoint files of all directories up to date."""
 
-    __slots__ = ("_background", "_collect", "_is_asked", "_is_running", "_written")
+    __slots__ = ("_background", "_collect", "_is_requested", "_is_running", "_written")
 
     def __init__(self, collect: Callable[[], Sequence[Checkpoint]], background: Background) -> None:
         self._collect = collect
         self._background = background
         self._written: dict[tuple[str, str], dict[TopicPartition, int]] = {}
         self._is_running = False
-        self._is_asked = False
+        self._is_requested = False
 
     def write_soon(self) -> None:
-        """Write what has changed, on a thread; whoever asks while that runs is served by the round after it."""
+        """Write changed checkpoints on a thread. A call during a round triggers another round."""
         if self._is_running:
-            self._is_asked = True
+            self._is_requested = True
             return
         changed = self._changed()
         if changed:
@@ -50,26 +49,26 @@ class Checkpointer:
             self._background.submit(partial(_write_all, changed), partial(self._finish, changed))
 
     def write_now(self) -> None:
-        """Write what has changed, here. Nothing may be under way. Raises `OSError`."""
+        """Write changed checkpoints on this thread. No round may be running. Raises `OSError`."""
         changed = self._changed()
         _write_all(changed)
-        self._note(changed)
+        self._mark_written(changed)
 
     def _changed(self) -> list[Checkpoint]:
         return [one for one in self._collect() if self._written.get((one.directory.path, one.name)) != one.offsets]
 
-    def _note(self, written: Sequence[Checkpoint]) -> None:
+    def _mark_written(self, written: Sequence[Checkpoint]) -> None:
         for one in written:
             self._written[one.directory.path, one.name] = one.offsets
 
     def _finish(self, changed: Sequence[Checkpoint], error: BaseException | None) -> None:
         self._is_running = False
         if error is None:
-            self._note(changed)
+            self._mark_written(changed)
         else:
             _log.error("checkpoints cannot be written: %s", error)
-        if self._is_asked:
-            self._is_asked = False
+        if self._is_requested:
+            self._is_requested = False
             self.write_soon()
 
 

@@ -1,13 +1,13 @@
-"""`LogDirectory`: one entry of `log.dirs` and the files that belong to it as a whole.
+"""One entry of `log.dirs` and its top-level files.
 
-* `.lock`: held while a broker runs (see `file_locks`); a second one, ours or Kafka's, is told so.
-* `meta.properties` (version 1): cluster, node and directory id. A directory without it is not formatted yet.
-* `.kafka_cleanshutdown`: written last at a clean stop, removed before anything else is changed. Kafka's contents are
-  `{"version":0,"brokerEpoch":N}`; an empty one counts too.
-* the offset checkpoints of its partitions, see `checkpoints`.
+* `.lock`: held while a broker, Ottla or Kafka, uses the directory.
+* `meta.properties` (version 1): the cluster, node and directory id. Without it the directory is unformatted.
+* `.kafka_cleanshutdown`: written last at a clean shutdown and removed before the first change. It contains
+  `{"version":0,"brokerEpoch":N}` or is empty.
+* The offset checkpoints; see `checkpoint_files`.
 
-Partition directories are named `topic-partition`; those that end in `-delete` wait for removal, those in `-future`
-are copies that move to another log directory (`future_log`), those in `-stray` are left alone.
+Partition directories are named `topic-partition`. The suffix `-delete` marks one for deletion and `-future` the target
+of a move. `-stray` directories are ignored.
 """
 
 from __future__ import annotations
@@ -41,19 +41,19 @@ JAFKA_CLEAN_SHUTDOWN: Final = ".jafka_cleanshutdown"
 NO_BROKER_EPOCH: Final = -1
 _META_VERSION: Final = 1
 _MAX_NAME_BYTES: Final = 255
-_NAMED: Final = 3
-"""So many partitions are named in a refusal."""
-_LEFT_ALONE: Final = r".*-[0-9]+\.[0-9a-f]{32}-(?:delete|future|stray)|.*\.[0-9a-f]{32}-stray"
+_MAX_LISTED: Final = 3
+"""How many partitions an error message lists."""
+_INACTIVE_DIRECTORY: Final = r".*-[0-9]+\.[0-9a-f]{32}-(?:delete|future|stray)|.*\.[0-9a-f]{32}-stray"
 _FUTURE_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)\.[0-9a-f]{32}-future"
 _PARTITION_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)"
 
 
 class DirectoryError(Exception):
-    """A log directory that cannot be used; the message says which and why, in one line."""
+    """A log directory cannot be used. The message gives the path and the reason in one line."""
 
 
 class MetaProperties(NamedTuple):
-    """Who a directory belongs to. `cluster_id` is text; `directory_id` is 16 bytes, None in old directories."""
+    """A directory's identity. `directory_id` has 16 bytes and is None in old directories."""
 
     cluster_id: str
     node_id: int
@@ -61,7 +61,7 @@ class MetaProperties(NamedTuple):
 
 
 class LogDirectory:
-    """One log directory. `was_clean` tells how the last broker left it."""
+    """One log directory. `was_clean` is True if the last shutdown was clean."""
 
     __slots__ = (
         "_filesystem",
@@ -82,16 +82,15 @@ class LogDirectory:
         self.broker_epoch = NO_BROKER_EPOCH
         """The epoch that the last broker wrote into its clean-shutdown file, -1 when unknown."""
         self.partition_count = 0
-        """Partitions that the manager keeps here."""
         self.is_cordoned = False
-        """True when the manager takes no new ones here (`cordoned.log.dirs`)."""
+        """True if the directory accepts no new partitions (`cordoned.log.dirs`)."""
         self._filesystem = filesystem
         self._is_stored = True
-        """Whether `meta` is what the disk says."""
+        """False while `meta` is not written yet."""
         self._lock: Lock | None = None
 
     def open(self) -> None:
-        """Make the directory if it is missing, lock it, and read who it belongs to. Raises `DirectoryError`."""
+        """Create the directory if needed, lock it and read its identity. Raises `DirectoryError`."""
         try:
             self._filesystem.make_directory(self.path)
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))
@@ -100,7 +99,7 @@ class LogDirectory:
         if self._lock is None:
             raise DirectoryError(
                 f"{self.path} is in use by another broker (its {LOCK_FILE} is held); "
-                "stop that one, or take another directory (--data DIR, log.dirs)"
+                "stop it, or choose another directory (--data DIR, log.dirs)"
             )
         try:
             self.meta = self._read_meta()
@@ -109,40 +108,40 @@ class LogDirectory:
             raise
 
     def release(self) -> None:
-        """Give up the lock."""
+        """Release the lock."""
         if self._lock is not None:
             self._lock.release()
             self._lock = None
 
     def format(self, meta: MetaProperties) -> None:
-        """`claim` the directory, and write that down."""
+        """Assign an identity and write `meta.properties`."""
         self.claim(meta)
         self.store_claim()
 
     def claim(self, meta: MetaProperties) -> None:
-        """Take `meta` for the identity of a new directory, of which the disk hears with `store_claim`.
+        """Assign an identity to a new directory in memory; `store_claim` writes it.
 
-        One that Jafka's own server left is taken over. Raises `DirectoryError` when it belongs to someone already.
+        A Jafka server's directory is adopted. Raises `DirectoryError` if it is formatted or has other partitions.
         """
         if self.meta is not None:
             raise DirectoryError(f"{self.path} is formatted already")
         names = [name for name in self._filesystem.list(self.path) if re.fullmatch(_PARTITION_DIRECTORY, name)]
         if not all(self.is_from_jafka(name) for name in names):
             raise DirectoryError(
-                f"{self.path} holds partitions, but its {META_PROPERTIES} is gone; restore it (node.id, cluster.id, "
+                f"{self.path} holds partitions, but its {META_PROPERTIES} is missing; restore it (node.id, cluster.id, "
                 "directory.id, version=1), or begin with an empty directory"
             )
         self.meta = meta
         self._is_stored = False
 
     def store_claim(self) -> None:
-        """Write `meta.properties` where that is new. Raises `OSError`."""
+        """Write `meta.properties` if the identity is new. Raises `OSError`."""
         if self.meta is not None and not self._is_stored:
             self._filesystem.replace(self._file(META_PROPERTIES), format_meta_properties(self.meta).encode())
             self._is_stored = True
 
     def read_clean_shutdown(self) -> bool:
-        """Read the clean-shutdown file; True when it is there."""
+        """Read the clean-shutdown file. Returns True if it exists."""
         path = self._file(CLEAN_SHUTDOWN)
         self.was_clean = self._filesystem.exists(path)
         if self.was_clean:
@@ -150,13 +149,13 @@ class LogDirectory:
         return self.was_clean
 
     def remove_clean_shutdown(self) -> None:
-        """Remove the clean-shutdown file that was read: from now on the directory changes."""
+        """Remove the clean-shutdown file, before the directory is modified."""
         if self.was_clean:
             self._filesystem.remove(self._file(CLEAN_SHUTDOWN))
             self._filesystem.sync_directory(self.path)
 
     def write_clean_shutdown(self, broker_epoch: int) -> None:
-        """State that everything is on disk. Nothing may be written after it."""
+        """Record that all data is durable. Nothing may be written afterwards."""
         text = f'{{"version":0,"brokerEpoch":{broker_epoch}}}'
         self._filesystem.replace(self._file(CLEAN_SHUTDOWN), text.encode())
 
@@ -164,18 +163,18 @@ class LogDirectory:
         return f"{self.path}/{partition}"
 
     def discarded_path(self, partition: TopicPartition, topic_id: bytes, suffix: str) -> str:
-        """Return the name that takes a partition's directory out of the way, within a file name's 255 bytes."""
+        """Return the `-delete` or `-stray` path of a partition, within the 255-byte name limit."""
         ending = f"-{partition.partition}.{topic_id.hex()}{suffix}"
         return self._file(partition.topic[: _MAX_NAME_BYTES - len(ending)] + ending)
 
     def partitions(self) -> list[TopicPartition]:
-        """Return the partitions that have a directory, without the metadata log's.
+        """Return the partitions that have a directory, except the metadata log.
 
-        Raises `DirectoryError` for a folder that can be no partition, as Kafka does: it may be somebody's data.
+        Like Kafka, raises `DirectoryError` for any other subdirectory, which could hold misplaced data.
         """
         found = []
         for name in self._filesystem.list(self.path):
-            if re.fullmatch(_LEFT_ALONE, name) or not self._filesystem.is_directory(self._file(name)):
+            if re.fullmatch(_INACTIVE_DIRECTORY, name) or not self._filesystem.is_directory(self._file(name)):
                 continue
             match = re.fullmatch(_PARTITION_DIRECTORY, name)
             if match is None:
@@ -187,14 +186,14 @@ class LogDirectory:
         return found
 
     def future_path(self, partition: TopicPartition, unique: bytes) -> str:
-        """Return the name of a copy that is to become a log. Raises `InvalidTopicException` for long topics."""
+        """Return the path of a future log. Raises `InvalidTopicException` if the name is too long."""
         name = f"{partition}.{unique.hex()}{FUTURE_SUFFIX}"
-        if len(name) > _MAX_NAME_BYTES:  # Kafka's rule and words, see KAFKA-4893
+        if len(name) > _MAX_NAME_BYTES:  # Kafka's rule and message (KAFKA-4893)
             raise InvalidTopicException("The topic name is too long.")
         return self._file(name)
 
     def futures(self) -> list[tuple[TopicPartition, str]]:
-        """Return the copies that are to become partitions' logs, with their paths."""
+        """Return the partition and path of each future log."""
         matches = [re.fullmatch(_FUTURE_DIRECTORY, name) for name in self._filesystem.list(self.path)]
         return [
             (TopicPartition(match["topic"], int(match["partition"])), self._file(match[0]))
@@ -203,13 +202,13 @@ class LogDirectory:
         ]
 
     def is_from_jafka(self, name: str) -> bool:
-        """Say whether a partition's directory was left by Jafka's own server, and nobody else has used it."""
+        """True if a partition directory was written by a Jafka server and not adopted yet."""
         names = self._filesystem.list(self._file(name))
         is_ours = any(one.endswith(".log") for one in names) or PARTITION_METADATA in names
         return not is_ours and any(one.endswith(JAFKA_SUFFIX) for one in names)
 
     def forget_jafka_shutdown(self) -> None:
-        """Remove what tells Jafka's server that it was the last here, and need not look for damage."""
+        """Remove Jafka's clean-shutdown file, so that a Jafka server would run recovery."""
         self._filesystem.remove(self._file(JAFKA_CLEAN_SHUTDOWN))
 
     def discarded(self) -> list[str]:
@@ -268,7 +267,7 @@ def format_meta_properties(meta: MetaProperties) -> str:
 
 
 def parse_clean_shutdown(data: bytes) -> int:
-    """Return the broker epoch of a clean-shutdown file; -1 for one that is empty or of another kind."""
+    """Return the broker epoch in a clean-shutdown file, or -1 if it has none."""
     try:
         content = json.loads(data)
         return int(content["brokerEpoch"])
@@ -293,35 +292,32 @@ def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[LogDi
 
 
 def check_known(directories: Iterable[LogDirectory], known: Collection[bytes]) -> None:
-    """Raise `DirectoryError` for one with partitions whose id is not among those that the metadata knows.
-
-    Kafka waits for ever then: nobody has told it that the partitions are there.
-    """
+    """Raise `DirectoryError` for a directory with partitions whose id is not registered. Kafka hangs in this case."""
     for directory in directories:
         if not known or not directory.partition_count or (directory.meta and directory.meta.directory_id in known):
             continue
         found = directory.meta.directory_id if directory.meta is not None else None
         has = "no directory.id" if found is None else f"directory.id={format_uuid(found)}"
         ids = " or ".join(format_uuid(one) for one in known)
-        raise DirectoryError(f"{directory.path}/{META_PROPERTIES} has {has}, where the cluster's metadata knows {ids}")
+        raise DirectoryError(f"{directory.path}/{META_PROPERTIES} has {has}, but the cluster metadata expects {ids}")
 
 
 def check_none_lost(
     directories: Iterable[LogDirectory], known: Collection[bytes], without_log: Iterable[TopicPartition]
 ) -> None:
-    """Raise `DirectoryError` where one that the metadata knows is not here, and neither are logs that there must be.
+    """Raise `DirectoryError` if a registered directory is missing and so are partition logs.
 
-    A disk that is not mounted is an empty folder, in which the partitions would begin anew.
+    An unmounted disk looks like an empty directory, in which the partitions would restart empty.
     """
     lost = set(known) - {found.meta.directory_id for found in directories if found.meta is not None}
     missing = sorted(str(partition) for partition in without_log) if lost else []
     if missing:
-        names = ", ".join(missing[:_NAMED]) + (", ..." if len(missing) > _NAMED else "")
+        names = ", ".join(missing[:_MAX_LISTED]) + (", ..." if len(missing) > _MAX_LISTED else "")
         ids = " or ".join(format_uuid(one) for one in sorted(lost))
         raise DirectoryError(
-            f"the log directory with directory.id={ids} is not there, and {len(missing)} partitions are without their "
-            f"logs ({names}); bring it back, or, if what it had is lost, give an empty one that directory.id in a copy "
-            f"of another one's {META_PROPERTIES}"
+            f"the log directory with directory.id={ids} is missing, and {len(missing)} partitions have no "
+            f"logs ({names}); mount or restore it or, to accept the loss, give an empty directory that id in a copy "
+            f"of another directory's {META_PROPERTIES}"
         )
 
 

@@ -1,8 +1,7 @@
-"""`Making`: gives new partitions their directories, a few at once and many in turns of the loop.
+"""Create partition directories. Large requests are spread over several event-loop iterations.
 
-A directory with its small file costs hundreds of microseconds, so that one topic of thousands of partitions would keep
-everybody waiting for seconds. Who needs a directory that is not there yet has it made there and then (`Places.make`);
-what a stop leaves unmade is made by the next start, which finds the topic in the metadata.
+Each directory takes hundreds of microseconds, so thousands would block other connections for seconds. A directory that
+is needed early is created on demand, and the next startup creates those that a shutdown skipped.
 """
 
 from __future__ import annotations
@@ -16,51 +15,51 @@ from ottla.storage.log.context import LogHost
 from ottla.storage.partitions.registry import Places
 
 AT_ONCE: Final = 32
-"""So many are made before whoever asked for them is answered."""
+"""The number of directories created synchronously."""
 SLICE_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
 
 class Making:
-    """Which partitions still wait for their directory."""
+    """The queue of partitions that have no directory yet."""
 
-    __slots__ = ("_host", "_made", "_places", "_waiting")
+    __slots__ = ("_host", "_created", "_places", "_waiting")
 
     def __init__(self, places: Places, host: LogHost) -> None:
         self._places = places
         self._host = host
         self._waiting: dict[TopicPartition, None] = {}  # a dict as an ordered set
-        self._made = 0  # since the last turn that left none waiting
+        self._created = 0  # since the queue was last empty
 
     def begin(self, partition: TopicPartition) -> None:
-        """Make the directory of a new partition, now or in one of the next turns. Raises `OSError` where it is now."""
-        if self._made < AT_ONCE:
-            self._made += 1
-            if self._made == AT_ONCE:
-                self._host.offload.call_soon(self._next_turn)
+        """Create a partition's directory now or queue it. Raises `OSError` only in the first case."""
+        if self._created < AT_ONCE:
+            self._created += 1
+            if self._created == AT_ONCE:
+                self._host.offload.call_soon(self._run_slice)
             self._places.make(partition)
         else:
             self._waiting[partition] = None
 
-    def _next_turn(self) -> None:
-        """Make what one turn has time for."""
+    def _run_slice(self) -> None:
+        """Create queued directories for one time slice."""
         ends = self._host.clock.monotonic() + SLICE_SECONDS
         try:
             while self._waiting and self._host.clock.monotonic() < ends:
                 partition = next(iter(self._waiting))
                 del self._waiting[partition]
-                self._make(partition)
+                self._create(partition)
         finally:
             if self._waiting:
-                self._host.offload.call_soon(self._next_turn)
+                self._host.offload.call_soon(self._run_slice)
             else:
-                self._made = 0
+                self._created = 0
 
-    def _make(self, partition: TopicPartition) -> None:
+    def _create(self, partition: TopicPartition) -> None:
         try:
             self._places.make(partition)
         except UnknownTopicOrPartition:  # it was deleted meanwhile
             pass
-        except OSError as error:  # whoever asks for its log tries again
+        except OSError as error:  # retried when the log is opened
             _log.error("%s cannot be created: %s", partition, error)

@@ -1,14 +1,14 @@
-"""`FutureLog`: the copy of a partition's log in the directory that it is to move to; and what a start makes of one.
+"""Future logs: the copy of a partition in the log directory that it is moving to, and its recovery at startup.
 
-The copy lies in `<topic>-<partition>.<32 hex digits>-future`, as Kafka's does. Kafka fetches batches from itself; here
-files are copied, so that segments, compacted ones too, are the same on both sides. What holds at any time:
+As in Kafka, it is stored in `<topic>-<partition>.<32 hex digits>-future`. Kafka refetches batches; Ottla copies files,
+so both sides have identical segments. Invariants:
 
-1. Segments are copied in order. All but the newest are whole, with their side files, and on disk with their names.
-2. Before the log goes on in the copy, the copy is a beginning of the original; from then on it is the other way round.
-3. The original is put aside only when the copy is on disk, and says so; only then does the copy get the log's name.
+1. Segments are copied in order. All but the last are complete and durable, with their indexes.
+2. Until the log switches over, the future log is a prefix of the original. Afterwards the reverse holds.
+3. The original is renamed for deletion only once the future log is durable and marked complete. Only then does the
+   future log get the partition's name.
 
-So a start can tell which of both is the log (`settle_futures`): the copy where it has more, and all that the original
-has; and where there is a whole copy alone, it is that. When something is done is `moves`' business.
+So `recover_futures` promotes a future log that extends its original, or that is complete and has no original.
 """
 
 from __future__ import annotations
@@ -42,18 +42,18 @@ from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDire
 _log = logging.getLogger(__name__)
 
 PIECE_BYTES: Final = 4 * 1024 * 1024
-"""The most that is copied at once."""
-REST_BYTES: Final = 256 * 1024
-"""So much of the active segment is copied on the loop, in the step that makes the log go on in the copy."""
+"""The maximum size of one copy step."""
+REMAINDER_BYTES: Final = 256 * 1024
+"""The maximum remainder that is copied on the event loop during the switch."""
 WHOLE_MARK: Final = "moved.tmp"
-"""A file in a copy that is whole, and on disk. By its ending whoever opens the log later removes it."""
+"""Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 SIDE_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 ACTIVE_SIDE_SUFFIXES: Final = (TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 """The other indexes of an active segment are in memory."""
 
 
 class Piece(NamedTuple):
-    """A run of bytes of one segment. With `is_last` the segment is whole then, and takes no more records."""
+    """A byte range of a segment. `is_last` means that it completes an inactive segment."""
 
     file: SegmentFile
     path: str
@@ -64,23 +64,23 @@ class Piece(NamedTuple):
 
 
 class FutureLog:
-    """The copy, and how far it is. `copy` runs on a thread, one piece at a time; all else on the loop."""
+    """A future log and its progress. `copy` runs on a thread, everything else on the event loop."""
 
-    __slots__ = ("_filesystem", "_sizes", "_whole", "path")
+    __slots__ = ("_filesystem", "_sizes", "_complete", "path")
 
     def __init__(self, filesystem: FileSystem, path: str) -> None:
         self.path = path
         self._filesystem = filesystem
         self._sizes: dict[int, int] = {}
         """Copied bytes by base offset."""
-        self._whole: set[int] = set()
+        self._complete: set[int] = set()
 
     @property
     def size_bytes(self) -> int:
         return sum(self._sizes.values())
 
     def lag(self, log: PartitionLog) -> int:
-        """How many offsets are still to be copied; counted up from an index entry, so rather too many."""
+        """Estimate from the offset index how many offsets remain to be copied."""
         for segment in log.segments:
             copied = self._sizes.get(segment.base_offset, 0)
             if copied < segment.size_bytes:
@@ -89,36 +89,33 @@ class FutureLog:
         return 0
 
     def take_up(self, log: PartitionLog) -> None:
-        """Go on with the copy that an earlier process began; all anew where it is not what was being made here.
-
-        Kafka's copies begin their segments elsewhere. Raises `OSError`.
-        """
+        """Resume an interrupted copy, or restart it if its segments differ, as Kafka's do. Raises `OSError`."""
         segments = {segment.base_offset: segment for segment in log.segments[:-1]}
         found = segment_bases(self._filesystem, self.path)
         for base_offset in found[:-1]:
             segment = segments.get(base_offset)
             size_bytes = self._filesystem.size(self._file(base_offset, LOG_SUFFIX))
             if segment is None or segment.size_bytes != size_bytes:
-                self._whole.clear()
+                self._complete.clear()
                 self._sizes.clear()
                 break
-            self._whole.add(base_offset)
+            self._complete.add(base_offset)
             self._sizes[base_offset] = size_bytes
         for base_offset in found:
-            if base_offset not in self._whole:
+            if base_offset not in self._complete:
                 self._drop(base_offset)
 
     def next_piece(self, segments: Sequence[Segment], limit_bytes: int) -> Piece | None:
-        """Return what is to be copied next, up to a limit; None when little is left, and of the active segment only."""
+        """Return the next range to copy, or None if only a small part of the active segment remains."""
         active = segments[-1]
         for segment in segments:
-            if segment.base_offset in self._whole:
+            if segment.base_offset in self._complete:
                 continue
             position = self._sizes.get(segment.base_offset, 0)
             if position > segment.size_bytes:  # it was truncated
                 position = 0
             left = segment.size_bytes - position
-            if segment is active and left <= REST_BYTES:
+            if segment is active and left <= REMAINDER_BYTES:
                 return None
             is_last = segment is not active and left <= limit_bytes
             size_bytes = min(left, limit_bytes)
@@ -126,7 +123,7 @@ class FutureLog:
         return None
 
     def copy(self, piece: Piece, source: File) -> None:
-        """Copy a piece; a segment that is whole then is brought to disk. Raises `OSError`, `KafkaStorageError`."""
+        """Copy a range, and sync the segment if that completes it. Raises `OSError`, `KafkaStorageError`."""
         path = self._file(piece.base_offset, LOG_SUFFIX)
         if not piece.position:
             self._filesystem.remove(path)
@@ -137,13 +134,13 @@ class FutureLog:
             self._filesystem.sync_directory(self.path)
 
     def note(self, piece: Piece) -> None:
-        """Take note that a piece was copied."""
+        """Record that a range was copied."""
         self._sizes[piece.base_offset] = piece.position + piece.size_bytes
         if piece.is_last:
-            self._whole.add(piece.base_offset)
+            self._complete.add(piece.base_offset)
 
     def finish(self, log: PartitionLog) -> None:
-        """Copy the rest, and drop what the log has no more: the copy is the log then. Raises as `copy`."""
+        """Copy the remainder and drop segments that the log has deleted. Raises the same errors as `copy`."""
         active = log.active
         position = self._sizes.get(active.base_offset, 0)
         rest = active.size_bytes - position
@@ -159,19 +156,19 @@ class FutureLog:
             self._drop(base_offset)
 
     def unsynced_paths(self, log: PartitionLog) -> list[str]:
-        """Return the files that may not be on disk yet, once the log goes on in the copy."""
-        bases = [segment.base_offset for segment in log.segments if segment.base_offset not in self._whole]
+        """Return the files that need a sync after the switch."""
+        bases = [segment.base_offset for segment in log.segments if segment.base_offset not in self._complete]
         return [self._file(base_offset, suffix) for base_offset in bases for suffix in (LOG_SUFFIX, *SIDE_SUFFIXES)]
 
     def _append(self, path: str, position: int, data: bytes, size_bytes: int) -> None:
         if len(data) != size_bytes:
             raise KafkaStorageError(
-                f"{path} cannot be made: its original has {len(data)} bytes where {size_bytes} were"
+                f"cannot copy to {path}: read {len(data)} bytes (expected {size_bytes})"
             )
         target = self._filesystem.open(path, create=True)
         try:
             if target.size() != position:
-                raise KafkaStorageError(f"{path} has {target.size()} bytes where {position} were copied")
+                raise KafkaStorageError(f"{path} has {target.size()} bytes (expected {position})")
             if data:
                 target.append(data)
         finally:
@@ -197,7 +194,7 @@ class FutureLog:
 
 
 class FoundFuture(NamedTuple):
-    """A copy that a start found beside its original, in another directory."""
+    """A future log found at startup."""
 
     partition: TopicPartition
     directory: LogDirectory
@@ -205,10 +202,10 @@ class FoundFuture(NamedTuple):
 
 
 def settle_futures(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> list[FoundFuture]:
-    """Give copies that are the newer ones their logs' names, put useless ones aside, return those to go on with.
+    """Promote future logs that are ahead of their originals, discard obsolete ones, and return those to resume.
 
-    A copy without an original is left alone, unless it is whole: the original may be on a disk that is not here.
-    Raises `OSError`, `DirectoryError`.
+    An incomplete one without an original is left alone, as the original may be on an unmounted disk. Raises `OSError`,
+    `DirectoryError`.
     """
     found: dict[TopicPartition, list[FoundFuture]] = {}
     for directory in directories:
@@ -216,40 +213,40 @@ def settle_futures(filesystem: FileSystem, directories: Sequence[LogDirectory]) 
             found.setdefault(partition, []).append(FoundFuture(partition, directory, path))
     if not found:
         return []
-    places = {partition: directory for directory in directories for partition in directory.partitions()}
-    settled = (_settle(filesystem, futures, places.get(partition)) for partition, futures in found.items())
-    return [future for future in settled if future is not None]
+    sources = {partition: directory for directory in directories for partition in directory.partitions()}
+    recovered = (_recover(filesystem, futures, sources.get(partition)) for partition, futures in found.items())
+    return [future for future in recovered if future is not None]
 
 
-def _settle(filesystem: FileSystem, futures: list[FoundFuture], place: LogDirectory | None) -> FoundFuture | None:
-    """Settle the copies of one partition; returns the one to go on with."""
+def _recover(filesystem: FileSystem, futures: list[FoundFuture], source: LogDirectory | None) -> FoundFuture | None:
+    """Resolve one partition's future logs. Returns the one to resume, if any."""
 
     def rank(future: FoundFuture) -> tuple[bool, int]:
         return filesystem.exists(f"{future.path}/{WHOLE_MARK}"), find_log_end(filesystem, future.path)
 
     *others, best = sorted(futures, key=rank)
-    if place is None and not filesystem.exists(f"{best.path}/{WHOLE_MARK}"):
-        _log.warning("%s is not all of a log that is not here; it is left alone", best.path)
+    if source is None and not filesystem.exists(f"{best.path}/{WHOLE_MARK}"):
+        _log.warning("ignoring %s: it is incomplete and its original log is missing", best.path)
         return None
-    is_useless = place is best.directory
-    for future in [*others, *([best] if is_useless else [])]:
+    is_obsolete = source is best.directory
+    for future in [*others, *([best] if is_obsolete else [])]:
         target = future.path.removesuffix(FUTURE_SUFFIX) + DELETE_SUFFIX
-        _put_aside(filesystem, future.directory, future.path, target)
-    if is_useless:
+        _rename_for_deletion(filesystem, future.directory, future.path, target)
+    if is_obsolete:
         return None
-    if place is not None:
-        original = place.partition_path(best.partition)
+    if source is not None:
+        original = source.partition_path(best.partition)
         if not is_newer(filesystem, best.path, original):
             return best
-        target = place.discarded_path(best.partition, _topic_id(filesystem, original), DELETE_SUFFIX)
-        _put_aside(filesystem, place, original, target)
+        target = source.discarded_path(best.partition, _topic_id(filesystem, original), DELETE_SUFFIX)
+        _rename_for_deletion(filesystem, source, original, target)
     filesystem.rename(best.path, best.directory.partition_path(best.partition))
     filesystem.sync_directory(best.directory.path)
-    _log.warning("%s had just moved to %s when the broker ended", best.partition, best.directory.path)
+    _log.warning("%s: completed the interrupted move to %s", best.partition, best.directory.path)
     return None
 
 
-def _put_aside(filesystem: FileSystem, directory: LogDirectory, path: str, target: str) -> None:
+def _rename_for_deletion(filesystem: FileSystem, directory: LogDirectory, path: str, target: str) -> None:
     filesystem.remove_tree(target)
     filesystem.rename(path, target)
     filesystem.sync_directory(directory.path)
@@ -270,9 +267,9 @@ def segment_bases(filesystem: FileSystem, directory: str) -> list[int]:
 
 
 def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
-    """Say whether a copy has all that its original has, and more. Raises `OSError`.
+    """True if a future log has all of its original's data and more. Raises `OSError`.
 
-    After a power cut the copy's newest segments may lack anything that was not synced, whatever stands behind it.
+    After a power loss its last segments can have holes wherever they were not synced.
     """
     copied = segment_bases(filesystem, copy)
     if not copied:
@@ -285,7 +282,7 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
         if base_offset != kept[-1]:
             if filesystem.size(f"{copy}/{name}") != filesystem.size(f"{original}/{name}"):
                 return False
-        elif _good_part(filesystem, copy, base_offset) < _good_part(filesystem, original, base_offset):
+        elif _valid_prefix(filesystem, copy, base_offset) < _valid_prefix(filesystem, original, base_offset):
             return False
     return find_log_end(filesystem, copy) > find_log_end(filesystem, original)
 
@@ -293,31 +290,31 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
 def find_log_end(filesystem: FileSystem, directory: str) -> int:
     """Return one past the last good batch of the newest segment of a log; -1 where it has none. Raises `OSError`."""
     bases = segment_bases(filesystem, directory)
-    return _good_part(filesystem, directory, bases[-1]).end_offset if bases else -1
+    return _valid_prefix(filesystem, directory, bases[-1]).end_offset if bases else -1
 
 
-class _GoodPart(NamedTuple):
+class _ValidPrefix(NamedTuple):
     size_bytes: int
     end_offset: int
 
 
-def _good_part(filesystem: FileSystem, directory: str, base_offset: int) -> _GoodPart:
-    """Return how far a segment that nobody has open is good. Raises `OSError`."""
+def _valid_prefix(filesystem: FileSystem, directory: str, base_offset: int) -> _ValidPrefix:
+    """Return the valid prefix of a closed segment. Raises `OSError`."""
     file = filesystem.open(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
-    good = _GoodPart(0, base_offset)
+    good = _ValidPrefix(0, base_offset)
     try:
         for span in walk_batches(file, 0, file.size()):
-            if not _is_good(file.pread(span.size_bytes, span.position), span.magic):
+            if not _is_valid(file.pread(span.size_bytes, span.position), span.magic):
                 break
-            good = _GoodPart(span.position + span.size_bytes, span.last_offset + 1)
-    except KafkaError:  # what stands there is no batch
+            good = _ValidPrefix(span.position + span.size_bytes, span.last_offset + 1)
+    except KafkaError:  # invalid batch header
         pass
     finally:
         file.close()
     return good
 
 
-def _is_good(data: bytes, magic: int) -> bool:
+def _is_valid(data: bytes, magic: int) -> bool:
     if magic < CURRENT_MAGIC:
         return LegacyBatch(data).is_crc_valid()
     return len(data) >= HEADER_BYTES and RecordBatch(data).is_crc_valid()

@@ -1,16 +1,4 @@
-"""`Place`: where a partition lies, and what is known of it before its log is opened.
-
-`PlaceFinder`: from the directories of partitions, and the checkpoints beside them, to a `Place` for each.
-
-Reads names and small files only; no log is opened.
-
-What the name of a deleted partition's directory tells, and what stands in it.
-
-A deletion renames directories at once, so that a new topic may take the name, and its record reaches the disk a little
-later. After a crash in between the topic is there, and `LogManager.settle_deleted` gives it its directories back.
-
-We put the topic's id into the name; Kafka puts a random number there, but its `partition.metadata` has the id, too.
-"""
+"""A partition's location and checkpointed state, read from directory names and small files without opening its log."""
 
 from __future__ import annotations
 
@@ -41,7 +29,7 @@ _log = logging.getLogger(__name__)
 
 
 class Place:
-    """One partition's entry. Its numbers are those of the checkpoints until the log is open."""
+    """A partition's log directory and state. The offsets come from the checkpoints until the log is opened."""
 
     __slots__ = (
         "config",
@@ -65,14 +53,14 @@ class Place:
         self.is_clean = True
         self.is_new = False
         self.is_made = True
-        """False as long as there is no directory yet, see `making`."""
+        """False while the directory is waiting to be created; see `creation`."""
         self.is_from_jafka = False
-        """True where Jafka's own server left the log, and no topic was made of it yet."""
+        """True for a log written by another server (Jafka) that has no topic yet."""
         self.is_told_of = False
-        """True once the log could not be opened, and that was said."""
+        """True once a failure to open the log was logged."""
         self.is_looked_at = False
         self.has_old_segments = False
-        """True when there was more than one segment at the start. Known once `is_looked_at`."""
+        """True if the log had more than one segment at startup. Valid once `is_scanned`."""
         self.recovery_point = 0
         self.log_start_offset = 0
 
@@ -83,7 +71,7 @@ def collect_checkpoints(
     logs: Mapping[TopicPartition, PartitionLog],
     destination_of: Callable[[TopicPartition], LogDirectory | None],
 ) -> list[Checkpoint]:
-    """Return the checkpoints as they should be; where a log is moving to, too, its start must be known."""
+    """Return the current checkpoints. A moving log's start offset is also stored at its destination."""
     checkpoints: list[Checkpoint] = []
     for directory in directories:
         recovery_points: dict[TopicPartition, int] = {}
@@ -111,14 +99,17 @@ def collect_checkpoints(
 
 
 class DiscardedPartition(NamedTuple):
-    """Whose directory waits for removal."""
+    """The partition that a `-delete` directory belonged to."""
 
     topic_id: TopicId
     partition: int
 
 
 def read_discarded(filesystem: FileSystem, path: str) -> DiscardedPartition | None:
-    """Return whose directory this was; None for a name that says nothing. Raises `OSError`."""
+    """Identify a `-delete` directory, or return None for another name. Raises `OSError`.
+
+    Ottla puts the topic id in the name and Kafka a random one, so `partition.metadata` takes precedence.
+    """
     match = re.fullmatch(_NAME, path.rpartition("/")[2])
     if match is None:
         return None
@@ -131,7 +122,7 @@ def read_discarded(filesystem: FileSystem, path: str) -> DiscardedPartition | No
 
 
 class PlaceFinder:
-    """Finds what lies in one log directory. Topics' settings are not known yet: the broker's defaults hold."""
+    """Scans one log directory. Topic settings are not known yet, so the broker's defaults apply."""
 
     __slots__ = ("_config", "_directory", "_filesystem", "_log_start_offsets", "_recovery_points")
 
@@ -149,7 +140,7 @@ class PlaceFinder:
             yield partition, self.find(partition)
 
     def find(self, partition: TopicPartition) -> Place:
-        """Return what is known of a partition that has a directory here."""
+        """Return the location of a partition in this directory."""
         directory = self._directory
         place = Place(directory, self._read_topic_id(partition), self._config)
         place.is_clean = directory.was_clean
@@ -161,7 +152,7 @@ class PlaceFinder:
         return place
 
     def _read_topic_id(self, partition: TopicPartition) -> TopicId:
-        """Read `partition.metadata`; a missing or damaged one is the zero id, which `LogManager.create` replaces."""
+        """Read `partition.metadata`; a missing or corrupt one is the zero id, which `LogManager.create` replaces."""
         path = f"{self._directory.partition_path(partition)}/{PARTITION_METADATA}"
         try:
             text = self._filesystem.read(path).decode("utf-8", "replace")
@@ -173,6 +164,6 @@ class PlaceFinder:
 def _read_recovery_points(directory: LogDirectory) -> Mapping[TopicPartition, int]:
     try:
         return directory.read_recovery_points()
-    except CorruptCheckpoint as error:  # checking more than needed is never wrong
-        _log.warning("%s; every log is checked from its start where one is", error)
+    except CorruptCheckpoint as error:  # recovering more than needed is always safe
+        _log.warning("%s; any recovery starts at offset 0", error)
         return {}

@@ -1,13 +1,12 @@
-"""`LogMoves`: logs on their way from one log directory to another (AlterReplicaLogDirs, KIP-113).
+"""Moves of logs between log directories (AlterReplicaLogDirs, KIP-113).
 
-1. A copy is made (`future_log`), piece by piece, while the log goes on where it is. Compaction of it pauses.
-2. When little is left, it is copied on the loop, and the log goes on in the copy, in the same step. Nobody notices: the
-   log, what waits in it and what it knows stay the same; only its files are others.
-3. A thread brings the copy to disk and gives the original a name that ends in `-delete`.
-4. The copy gets the log's name, and the original is removed later.
+1. The log is copied in chunks to a future log while it keeps serving. Its compaction pauses.
+2. The small remainder is copied on the event loop, and the same `PartitionLog` switches to the new files.
+3. A thread syncs the future log and renames the original to `-delete`.
+4. The future log gets the partition's name, and the original is deleted later.
 
-What a crash leaves of it is settled by `future_log.settle_futures`, and gone on with by `take_up`. What a move must not
-do is to take a name away that a flush under way still needs: steps 3 and 4 wait for such flushes.
+Steps 3 and 4 wait for flushes that access files by path. After a crash, `future_log.recover_futures` decides which
+moves to resume.
 """
 
 from __future__ import annotations
@@ -39,13 +38,13 @@ _log = logging.getLogger(__name__)
 
 RATE: Final = "replica.alter.log.dirs.io.max.bytes.per.second"
 PAUSE_SECONDS: Final = 0.01
-"""Until somebody else is asked again whether he is done."""
+"""The polling interval while waiting for a flush or the cleaner."""
 PACE_SECONDS: Final = 0.1
-LEAST_PIECE_BYTES: Final = 16 * 1024
+MIN_CHUNK_BYTES: Final = 16 * 1024
 
 
 class MovedLogs(Protocol):
-    """What moves ask of a manager."""
+    """The `LogManager` as moves see it."""
 
     def log(self, partition: TopicPartition) -> PartitionLog: ...
 
@@ -54,11 +53,11 @@ class MovedLogs(Protocol):
     def topic_id_of(self, partition: TopicPartition) -> TopicId: ...
 
     def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
-        """Take note that a partition lies in another directory now."""
+        """Record a partition's new log directory."""
 
 
 class Move:
-    """One log on its way. Over once it has arrived, was deleted, is to go elsewhere, or cannot go on."""
+    """One move. It is over when it completes, fails, is redirected or its log is deleted."""
 
     __slots__ = (
         "began",
@@ -82,11 +81,11 @@ class Move:
         self.source = source
         self.destination = destination
         self.next_destination: LogDirectory | None = None
-        """Where it was asked to go when it was almost there."""
+        """A new destination, requested after the switch."""
         self.names = DirectoryNames()
-        """Through which a thread puts the original aside: another topic may have taken its name."""
+        """Guards the rename of the original, whose name a recreated topic may have taken."""
         self.is_switched = False
-        """True once the log goes on in the copy."""
+        """True once the log uses the future log's files."""
         self.is_over = False
         self.began = 0.0
         self.copied_bytes = 0
@@ -106,7 +105,7 @@ class Move:
 
 
 class LogMoves:
-    """The moves of one manager's logs. All methods run on the owner's loop."""
+    """The moves of one manager's logs. All methods run on the event loop."""
 
     __slots__ = ("_background", "_bytes_per_second", "_host", "_logs", "_moves", "_on_moved", "_timers", "_trash")
 
@@ -121,32 +120,32 @@ class LogMoves:
         self._on_moved: Callable[[TopicPartition, bytes], None] | None = None
 
     def start(self, timers: Timers, settings: BrokerConfig, found: Sequence[FoundFuture]) -> None:
-        """Move from now on, at first what an earlier process had begun to."""
+        """Enable moves and resume interrupted ones."""
         self._timers = timers
         self.configure(settings)
         for future in found:
             try:
-                self._take_up(future)
+                self._resume(future)
             except (KafkaError, OSError) as error:
-                _log.error("the move of %s is not gone on with: %s", future.partition, error)
+                _log.error("cannot resume the move of %s: %s", future.partition, error)
 
     def configure(self, settings: BrokerConfig) -> None:
-        """Use the settings as they are now."""
+        """Apply a changed throttle."""
         self._bytes_per_second = float(settings.integer(RATE))
 
     def on_moved(self, callback: Callable[[TopicPartition, bytes], None]) -> None:
-        """Call `callback` when a log goes on in another directory, with the id of that."""
+        """Call `callback` with the new directory id whenever a log switches directories."""
         self._on_moved = callback
 
-    # ---- what others ask
+    # ---- requests
 
     def destination_of(self, partition: TopicPartition) -> LogDirectory | None:
-        """Return where a log is moving to."""
+        """Return the destination of a moving log, or None."""
         move = self._moves.get(partition)
         return None if move is None else move.destination
 
     def futures_in(self, directory: LogDirectory) -> list[FutureLogInfo]:
-        """Return what there is of copies in a directory."""
+        """Describe the future logs in a directory."""
         return [
             FutureLogInfo(move.partition, move.future.size_bytes, 0 if move.is_switched else move.future.lag(move.log))
             for move in self._moves.values()
@@ -154,7 +153,7 @@ class LogMoves:
         ]
 
     def begin(self, partition: TopicPartition, destination: LogDirectory) -> None:
-        """Have a log move; one that is moving elsewhere turns round. Raises `KafkaStorageError`, as `future_path`."""
+        """Start or redirect a move. Raises `KafkaStorageError`, `InvalidTopicException`."""
         move = self._moves.get(partition)
         if move is not None:
             if move.destination is destination:
@@ -162,7 +161,7 @@ class LogMoves:
             if move.is_switched:
                 move.next_destination = destination
                 return
-            self._turn_round(move)
+            self._cancel_for_redirect(move)
         if self._logs.directory_of(partition) is destination:
             return
         path = destination.future_path(partition, random_uuid())
@@ -174,7 +173,7 @@ class LogMoves:
             raise KafkaStorageError(f"{partition} cannot move to {destination.path}: {error}") from error
 
     def forget(self, partition: TopicPartition) -> None:
-        """Take note that a partition is being deleted. Raises `OSError`."""
+        """Cancel the move of a partition that is being deleted. Raises `OSError`."""
         move = self._moves.get(partition)
         if move is not None:
             self._cancel(move)
@@ -190,7 +189,7 @@ class LogMoves:
             raise log.failure.with_traceback(None)
         return Move(log, self._logs.topic_id_of(partition), self._logs.directory_of(partition), destination)
 
-    def _take_up(self, found: FoundFuture) -> None:
+    def _resume(self, found: FoundFuture) -> None:
         move = self._new_move(found.partition, found.directory)
         future = FutureLog(self._host.filesystem, found.path)
         future.take_up(move.log)
@@ -198,22 +197,22 @@ class LogMoves:
 
     def _start(self, move: Move, future: FutureLog) -> None:
         """Begin to copy. Raises `OSError`."""
-        assert self._timers is not None, "moves begin with the housekeeping"
+        assert self._timers is not None, "start() was not called"
         metadata = format_partition_metadata(move.topic_id).encode()
         self._host.filesystem.replace(f"{future.path}/{PARTITION_METADATA}", metadata, durable=False)
-        _log.info("%s moves from %s to %s", move.partition, move.source.path, move.destination.path)
+        _log.info("moving %s from %s to %s", move.partition, move.source.path, move.destination.path)
         move.start(future, self._host.clock.monotonic())
         self._moves[move.partition] = move
-        self._go_on(move)
+        self._continue(move)
 
-    def _go_on(self, move: Move) -> None:
+    def _continue(self, move: Move) -> None:
         log = move.log
         if log.failure is not None:
-            self._give_up(move, log.failure)
-        elif log.is_compacting:  # it ends soon, since the log is moving
-            self._after(PAUSE_SECONDS, move, self._go_on)
+            self._abort(move, log.failure)
+        elif log.is_compacting:  # the cleaner stops when it sees the move
+            self._after(PAUSE_SECONDS, move, self._continue)
         else:
-            limit = max(min(int(self._bytes_per_second * PACE_SECONDS), PIECE_BYTES), LEAST_PIECE_BYTES)
+            limit = max(min(int(self._bytes_per_second * PACE_SECONDS), PIECE_BYTES), MIN_CHUNK_BYTES)
             piece = move.future.next_piece(log.segments, limit)
             if piece is None:
                 self._switch(move)
@@ -224,47 +223,47 @@ class LogMoves:
         try:
             source = piece.file.lease()
         except OSError as error:
-            self._give_up(move, error)
+            self._abort(move, error)
             return
-        self._background.submit(partial(move.future.copy, piece, source), partial(self._note_copied, move, piece))
+        self._background.submit(partial(move.future.copy, piece, source), partial(self._on_copied, move, piece))
 
-    def _note_copied(self, move: Move, piece: Piece, error: BaseException | None) -> None:
+    def _on_copied(self, move: Move, piece: Piece, error: BaseException | None) -> None:
         piece.file.release()
         if move.is_over or self._background.is_stopping:
             return
         if error is not None:
-            self._give_up(move, error)
+            self._abort(move, error)
             return
         move.future.note(piece)
         move.copied_bytes += piece.size_bytes
-        self._pace(move)
+        self._throttle(move)
 
-    def _pace(self, move: Move) -> None:
-        """Go on as fast as the allowed rate lets it, which may change meanwhile."""
+    def _throttle(self, move: Move) -> None:
+        """Continue when the throttle, which can change meanwhile, allows."""
         elapsed = self._host.clock.monotonic() - move.began
         if move.copied_bytes <= (elapsed + PACE_SECONDS) * self._bytes_per_second:
-            self._go_on(move)
+            self._continue(move)
         else:
-            self._after(PACE_SECONDS, move, self._pace)
+            self._after(PACE_SECONDS, move, self._throttle)
 
     def _after(self, seconds: float, move: Move, step: Callable[[Move], None]) -> None:
         assert self._timers is not None
 
-        def go_on() -> None:
+        def run_step() -> None:
             if not move.is_over and not self._background.is_stopping:
                 step(move)
 
-        self._timers.call_at(self._host.clock.monotonic() + seconds, go_on)
+        self._timers.call_at(self._host.clock.monotonic() + seconds, run_step)
 
-    # ---- arriving
+    # ---- completion
 
     def _switch(self, move: Move) -> None:
-        """Have the log go on in the copy."""
+        """Switch the log to the future log's files."""
         flush = move.log.flushing
         try:
             move.future.finish(move.log)
         except (KafkaError, OSError) as error:
-            self._give_up(move, error)
+            self._abort(move, error)
             return
         move.log.move_to(move.future.path)
         move.log.unsynced.add_made([f"{move.future.path}/{PARTITION_METADATA}"], [move.destination.path])
@@ -272,34 +271,34 @@ class LogMoves:
         meta = move.destination.meta
         if self._on_moved is not None and meta is not None and meta.directory_id is not None:
             self._on_moved(move.partition, meta.directory_id)
-        self._when_unnamed(move, flush, self._settle)
+        self._after_flush(move, flush, self._commit)
 
-    def _when_unnamed(self, move: Move, flush: FlushWork | None, step: Callable[[Move], None]) -> None:
-        """Go on once a flush that finds files by name is over."""
+    def _after_flush(self, move: Move, flush: FlushWork | None, step: Callable[[Move], None]) -> None:
+        """Run `step` once `flush` no longer accesses files by path."""
         if flush is None or not flush.uses_names or move.log.flushing is not flush:
             step(move)
         else:
-            self._after(PAUSE_SECONDS, move, lambda move: self._when_unnamed(move, flush, step))
+            self._after(PAUSE_SECONDS, move, lambda move: self._after_flush(move, flush, step))
 
-    def _settle(self, move: Move) -> None:
-        """Bring the copy to disk, then put the original aside."""
+    def _commit(self, move: Move) -> None:
+        """Sync the future log, then rename the original for deletion."""
         paths = move.future.unsynced_paths(move.log)
-        work = partial(_settle_files, self._host.filesystem, move, paths)
-        self._background.submit(work, partial(self._note_settled, move))
+        work = partial(_commit_files, self._host.filesystem, move, paths)
+        self._background.submit(work, partial(self._on_committed, move))
 
-    def _note_settled(self, move: Move, error: BaseException | None) -> None:
+    def _on_committed(self, move: Move, error: BaseException | None) -> None:
         if move.is_over:
             return
-        if error is not None:  # the next start finds out which of both is the log
+        if error is not None:  # the next startup chooses between the two
             self._end(move)
             move.log.fail_flush(error)
             return
-        self._arrive(move)
+        self._complete(move)
 
-    def _arrive(self, move: Move) -> None:
+    def _complete(self, move: Move) -> None:
         flush = move.log.flushing
         if flush is not None and flush.uses_names:
-            self._after(PAUSE_SECONDS, move, self._arrive)
+            self._after(PAUSE_SECONDS, move, self._complete)
             return
         path = move.destination.partition_path(move.partition)
         try:
@@ -307,7 +306,7 @@ class LogMoves:
             self._host.filesystem.remove(f"{path}/{WHOLE_MARK}")
         except OSError as error:
             self._end(move)
-            move.log.fail(KafkaStorageError(f"{move.partition} cannot get its name in its new directory: {error}"))
+            move.log.fail(KafkaStorageError(f"{move.partition} cannot be renamed in its new directory: {error}"))
             return
         log = move.log
         log.rename_to(path)
@@ -324,23 +323,23 @@ class LogMoves:
         if move.next_destination is not None:
             self.begin(move.partition, move.next_destination)
 
-    # ---- not arriving
+    # ---- cancellation
 
-    def _give_up(self, move: Move, error: BaseException) -> None:
-        _log.error("%s does not move to %s: %s", move.partition, move.destination.path, error)
+    def _abort(self, move: Move, error: BaseException) -> None:
+        _log.error("cannot move %s to %s: %s", move.partition, move.destination.path, error)
         try:
             self._cancel(move)
         except OSError as failure:
-            _log.error("%s stays: %s", move.future.path, failure)
+            _log.error("cannot delete %s: %s", move.future.path, failure)
 
-    def _turn_round(self, move: Move) -> None:
+    def _cancel_for_redirect(self, move: Move) -> None:
         try:
             self._cancel(move)
         except OSError as error:
-            raise KafkaStorageError(f"{move.future.path} cannot be put aside: {error}") from error
+            raise KafkaStorageError(f"{move.future.path} cannot be renamed for deletion: {error}") from error
 
     def _cancel(self, move: Move) -> None:
-        """End a move and put its copy aside. Raises `OSError`."""
+        """End a move and schedule its future log for deletion. Raises `OSError`."""
         self._end(move)
         self._host.filesystem.rename(move.future.path, move.discarded_copy)
         self._trash.add([move.discarded_copy], move.log.config.file_delete_delay_ms)
@@ -351,7 +350,7 @@ class LogMoves:
         del self._moves[move.partition]
 
 
-def _settle_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> None:
+def _commit_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> None:
     """Sync the copy, and rename the original. Raises `OSError`."""
     for path in paths:
         try:

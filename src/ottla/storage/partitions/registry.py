@@ -1,8 +1,7 @@
-"""`Places`: the log directories of this machine, and which partition lies where.
+"""The log directories and the location of each partition.
 
-Finds what is there at a start, has new partitions made where they were wanted or the fewest are, and gives those that
-go away another name. Knows directories and small files only; opening logs, and who must hear when one goes, is
-`manager`'s.
+The registry scans the directories at startup, assigns new partitions to one, and renames deleted ones. It never opens a
+log.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class Places:
-    """Every partition's `Place`. `open` comes first, then `find`, then `begin`."""
+    """Every partition's location. Call `open`, `find` and `begin` in this order."""
 
     __slots__ = (
         "_by_partition",
@@ -40,19 +39,19 @@ class Places:
     def __init__(self, config: BrokerConfig, filesystem: FileSystem) -> None:
         self.directories: Sequence[LogDirectory] = ()
         self.every_directory: Sequence[LogDirectory] = ()
-        """`directories`, and `metadata.log.dir` where that is none of them."""
+        """`directories`, plus a separate `metadata.log.dir`."""
         self._directory_paths = config.log_dirs
         self._metadata_path = config.text("metadata.log.dir")
         self._default_config = LogConfig.resolve(config, {}, {})
         self._filesystem = filesystem
         self._by_partition: dict[TopicPartition, Place] = {}
         self._preferred: dict[TopicPartition, LogDirectory] = {}
-        """Where partitions shall be made that are not there yet."""
+        """Requested directories of partitions that do not exist yet."""
 
-    # ---- a start
+    # ---- startup
 
     def open(self) -> None:
-        """Lock the log directories and read who they belong to. Raises `DirectoryError`."""
+        """Lock the log directories and read their identities. Raises `DirectoryError`."""
         paths = dict.fromkeys([*self._directory_paths, *([self._metadata_path] if self._metadata_path else [])])
         self.every_directory = open_directories(self._filesystem, paths)
         self.directories = self.every_directory[: len(set(self._directory_paths))]
@@ -64,9 +63,9 @@ class Places:
         self._find_partitions()
 
     def begin(self) -> list[FoundFuture]:
-        """Take the directories over; returns the logs that were on their way to another one. Raises as `find`.
+        """Start modifying the directories: format new ones, remove clean-shutdown files and recover future logs.
 
-        From now on directories are changed: that an earlier broker stopped cleanly is true no more.
+        Returns the moves to resume. Raises the same errors as `find`.
         """
         futures: list[FoundFuture] = []
         for directory in self.every_directory:
@@ -76,7 +75,7 @@ class Places:
             try:
                 futures = settle_futures(self._filesystem, self.directories)
             except OSError as error:
-                raise DirectoryError(f"logs that were moving cannot be looked at: {error}") from error
+                raise DirectoryError(f"cannot recover future logs: {error}") from error
             self._find_partitions()
         for directory in {place.directory for place in self._by_partition.values() if place.is_from_jafka}:
             directory.forget_jafka_shutdown()
@@ -90,31 +89,31 @@ class Places:
                 self._add(partition, place)
 
     def _add(self, partition: TopicPartition, place: Place) -> None:
-        """Raises `DirectoryError` for a partition that lies somewhere else, too."""
+        """Register a partition. Raises `DirectoryError` if it is also in another directory."""
         if partition in self._by_partition:
             other = self._by_partition[partition].directory.path
             raise DirectoryError(
-                f"{partition} lies in both {other} and {place.directory.path}; move one of the two folders away, that "
-                "of a disk that failed or was put back"
+                f"{partition} exists in both {other} and {place.directory.path}; move the stale one away, usually "
+                "the one on a disk that failed or was reattached"
             )
         self._by_partition[partition] = place
         place.directory.partition_count += 1
 
     def settle_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> Iterator[str]:
-        """Yield the directories of deleted topics that are to be removed.
+        """Yield the `-delete` directories to remove. Raises `OSError`.
 
-        `find_topic` names the topic that has an id and a partition: where one is there after all, as its deletion was
-        not on disk before a crash, its directory gets its name back. Raises `OSError`.
+        A directory is renamed before the deletion's metadata record is durable. If `find_topic` still finds its topic
+        id and partition after a crash, the directory is restored instead.
         """
         for directory in self.directories:
             for path in directory.discarded():
                 found = None if find_topic is None else read_discarded(self._filesystem, path)
                 topic = None if found is None or find_topic is None else find_topic(*found)
-                if found is None or topic is None or not self._take_back(directory, path, topic, found):
+                if found is None or topic is None or not self._restore(directory, path, topic, found):
                     yield path
 
-    def _take_back(self, directory: LogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
-        """Give a partition its directory back; False where it has another one."""
+    def _restore(self, directory: LogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
+        """Restore a `-delete` directory. Returns False if the partition already has a directory."""
         partition = TopicPartition(topic, found.partition)
         place = self._by_partition.get(partition)
         if place is not None:
@@ -125,25 +124,25 @@ class Places:
         self._filesystem.sync_directory(directory.path)
         finder = PlaceFinder(self._filesystem, directory, self._default_config)
         self._add(partition, finder.find(partition))
-        _log.warning("%s was being deleted when the broker ended, and is there again", partition)
+        _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
         return True
 
     # ---- partitions
 
     @property
     def by_partition(self) -> Mapping[TopicPartition, Place]:
-        """Where every partition lies; live."""
+        """A live view of all locations."""
         return self._by_partition
 
     def place(self, partition: TopicPartition) -> Place:
-        """Return what is known of a partition. Raises `UnknownTopicOrPartition`."""
+        """Return a partition's location. Raises `UnknownTopicOrPartition`."""
         place = self._by_partition.get(partition)
         if place is None:
             raise UnknownTopicOrPartition(f"{partition} has no log here")
         return place
 
     def add_new(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
-        """Give a new partition a place where it was wanted, or where the fewest are; `make` makes it."""
+        """Assign a new partition to its requested or the least used directory, without creating files."""
         candidates = [candidate for candidate in self.directories if not candidate.is_cordoned] or self.directories
         fewest = min(candidates, key=lambda candidate: candidate.partition_count)
         place = Place(self._preferred.pop(partition, fewest), topic_id, config)
@@ -152,7 +151,7 @@ class Places:
         self._add(partition, place)
 
     def make(self, partition: TopicPartition) -> None:
-        """Make the directory of a partition where it has none yet; its first flush syncs it.
+        """Create a partition's directory if needed. Its first flush syncs it.
 
         Raises `UnknownTopicOrPartition`, `OSError`.
         """
@@ -162,16 +161,16 @@ class Places:
             place.is_made = True
 
     def forget(self, partition: TopicPartition) -> None:
-        """Take note that a partition has no place any more."""
+        """Unregister a partition."""
         self._by_partition.pop(partition).directory.partition_count -= 1
 
     def make_directory(self, path: str, topic_id: TopicId) -> None:
-        """Make a partition's directory, with its `partition.metadata`. Raises `OSError`."""
+        """Create a directory with its `partition.metadata`. Raises `OSError`."""
         self._filesystem.make_directory(path)
         self._write_topic_id(path, topic_id)
 
     def complete(self, partition: TopicPartition, topic_id: TopicId) -> None:
-        """Take note that a partition that was found belongs to this topic. Raises `OSError`."""
+        """Assign an existing partition to a topic, writing a missing topic id. Raises `OSError`."""
         place = self.place(partition)
         place.is_from_jafka = False
         if place.topic_id == ZERO_TOPIC_ID:
@@ -183,7 +182,7 @@ class Places:
         self._filesystem.replace(f"{path}/{PARTITION_METADATA}", data, durable=False)
 
     def move_away(self, partition: TopicPartition, suffix: str) -> str:
-        """Forget a partition and give its directory a name with this suffix; returns the path. Nobody has it open.
+        """Unregister a closed partition, rename its directory with `suffix` and return the new path.
 
         Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
         """
@@ -194,28 +193,28 @@ class Places:
                 self._filesystem.remove_tree(target)
                 self._filesystem.rename(place.directory.partition_path(partition), target)
             except FileNotFoundError:
-                _log.warning("%s: its directory was gone already", partition)
+                _log.warning("%s: its directory was already deleted", partition)
             except OSError as error:
                 raise KafkaStorageError(f"{partition} cannot be removed: {error}") from error
         self.forget(partition)
         return target
 
     def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
-        """Take note that a partition lies in another directory now."""
+        """Record a partition's new log directory."""
         place = self.place(partition)
         place.directory.partition_count -= 1
         directory.partition_count += 1
         place.directory = directory
 
     def directory_at(self, path: str) -> LogDirectory:
-        """Return a directory that partitions may be put into. Raises `LogDirNotFound`, `InvalidReplicaAssignment`."""
+        """Return a directory that accepts partitions. Raises `LogDirNotFound`, `InvalidReplicaAssignment`."""
         for directory in self.directories:
             if directory.path == path:
                 if directory.is_cordoned:
                     raise InvalidReplicaAssignment(f"Log directory {path} is cordoned")
                 return directory
-        raise LogDirNotFound(f"{path} is no log directory of this broker.")
+        raise LogDirNotFound(f"{path} is not a log directory of this broker.")
 
     def prefer(self, partition: TopicPartition, directory: LogDirectory) -> None:
-        """Have a partition that is not there yet made in this directory."""
+        """Choose the directory of a partition that does not exist yet."""
         self._preferred[partition] = directory

@@ -1,10 +1,8 @@
-"""Rows that show what a file of a log directory holds, for tools and people. Reads only; changes nothing.
+"""Dump the files of a log directory as rows, without modifying them.
 
-One kind of row per kind of file: batches and their records for `.log` and the metadata log's `.checkpoint`, entries for
-`.index`, `.timeindex` and `.txnindex`, producers for `.snapshot`, lines for the small text files. What a record of the
-broker's own logs says is not known here: whoever can read it hands in a `RecordReader`.
-
-Damage is a row, too: `{"problem": ...}`, after which a `.log` is not read on.
+Logs and metadata snapshots yield batches and records, indexes yield entries, producer snapshots yield producers, and
+text files yield lines. A `RecordReader` decodes records. Corruption yields a `{"problem": ...}` row, which ends the
+dump of a log.
 """
 
 from __future__ import annotations
@@ -33,14 +31,14 @@ from ottla.storage.log.txn_index import TransactionIndex
 
 Row = dict[str, Any]
 RecordReader = Callable[[Record], Row]
-"""Says what a record means; for records that it cannot read, why not."""
+"""Decodes a record into a row, or reports why it cannot."""
 
 METADATA_SNAPSHOT_SUFFIX: Final = ".checkpoint"
 _ANY_SIZE: Final = 2**31 - 1
 
 
 class NothingToShow(ValueError):
-    """A file of a kind that has no rows."""
+    """The file type cannot be dumped."""
 
 
 def dump_file(filesystem: FileSystem, path: str, read_record: RecordReader | None = None) -> Iterator[Row]:
@@ -56,14 +54,14 @@ def dump_file(filesystem: FileSystem, path: str, read_record: RecordReader | Non
         for line in filesystem.read(path).decode("utf-8", "replace").splitlines():
             yield {"line": line}
     else:
-        raise NothingToShow(f"{path} is of no kind that can be shown")
+        raise NothingToShow(f"{path} is not a log, index, snapshot or checkpoint file")
 
 
 # ---- logs
 
 
 def dump_log(filesystem: FileSystem, path: str, read_record: RecordReader | None) -> Iterator[Row]:
-    """Yield a row for each batch, and with `read_record` one for each of its records behind it."""
+    """Yield a row per batch, followed by one per record if `read_record` is given."""
     file = filesystem.open(path)
     try:
         yield from _batch_rows(file, read_record)
@@ -86,7 +84,7 @@ def _batch_rows(file: File, read_record: RecordReader | None) -> Iterator[Row]:
         yield {"position": end, "problem": str(error)}
         return
     if end < size_bytes:
-        yield {"position": end, "problem": f"{size_bytes - end} bytes that are no whole batch"}
+        yield {"position": end, "problem": f"incomplete batch of {size_bytes - end} bytes"}
 
 
 def describe_batch(batch: RecordBatch | LegacyBatch, position: int) -> Row:
@@ -137,7 +135,7 @@ def _control_row(batch: RecordBatch, record: Record) -> Row:
 
 
 def plain_record(record: Record) -> Row:
-    """The `RecordReader` of topics whose records are their users' own: text where it is text, else hex."""
+    """The `RecordReader` for user topics: printable UTF-8 as text, anything else as hex."""
     row: Row = {"key": _readable(record.key), "value": _readable(record.value)}
     if record.headers:
         row["headers"] = [[_readable_text(name), _readable(value)] for name, value in record.headers]
@@ -164,7 +162,7 @@ def _readable_text(name: object) -> str:
     )
 
 
-# ---- what stands beside them
+# ---- snapshots and indexes
 
 
 def dump_producers(filesystem: FileSystem, path: str) -> Iterator[Row]:

@@ -1,6 +1,6 @@
-"""A log directory without its broker: what is in it, and one partition made whole on demand.
+"""Describe a log directory and repair its partitions while no broker uses it.
 
-Used by tools. Repairing is the recovery of a start (`recovery.load_log` from offset 0), on one partition.
+A repair is normal recovery (`recovery.load_log`) from offset 0.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _NEVER_MS = 2**31 - 1
 
 
 class InlineOffload:
-    """An `engine.Offload` for tools, in which nothing blocks anybody: all is done at once."""
+    """An `engine.Offload` for offline tools, which runs all work immediately."""
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         work()
@@ -66,24 +66,24 @@ def partition_directories(filesystem: FileSystem, directory: str) -> list[str]:
 
 
 def describe_directory(filesystem: FileSystem, directory: str) -> dict[str, Any]:
-    """Return whose directory it is, how it was left, and a row for each partition. Raises `OSError`."""
-    facts: dict[str, Any] = {"directory": directory}
+    """Return a directory's identity, its shutdown state and a row per partition. Raises `OSError`."""
+    summary: dict[str, Any] = {"directory": directory}
     try:
         meta = parse_meta_properties(filesystem.read(f"{directory}/{META_PROPERTIES}").decode(), META_PROPERTIES)
-        facts |= {"cluster_id": meta.cluster_id, "node_id": meta.node_id}
-        facts["directory_id"] = None if meta.directory_id is None else format_uuid(meta.directory_id)
+        summary |= {"cluster_id": meta.cluster_id, "node_id": meta.node_id}
+        summary["directory_id"] = None if meta.directory_id is None else format_uuid(meta.directory_id)
     except (FileNotFoundError, DirectoryError) as error:
-        facts["problem"] = str(error)
-    facts["was_left_cleanly"] = filesystem.exists(f"{directory}/{CLEAN_SHUTDOWN}")
+        summary["problem"] = str(error)
+    summary["was_left_cleanly"] = filesystem.exists(f"{directory}/{CLEAN_SHUTDOWN}")
     try:
         recovery_points = read_offsets(filesystem, f"{directory}/{RECOVERY_POINTS}")
     except CorruptCheckpoint as error:
         recovery_points = {}
-        facts["problem"] = str(error)
-    facts["partitions"] = [
+        summary["problem"] = str(error)
+    summary["partitions"] = [
         _describe_partition(filesystem, path, recovery_points) for path in partition_directories(filesystem, directory)
     ]
-    return facts
+    return summary
 
 
 def _describe_partition(
@@ -110,9 +110,9 @@ def _describe_partition(
 
 
 def repair_partition(filesystem: FileSystem, path: str) -> int:
-    """Check a partition from its start, make indexes and the like anew, and cut it off at the first damaged batch.
+    """Validate a whole partition, rebuild its derived files and truncate it at the first corrupt batch.
 
-    Returns how many bytes were cut off. Nobody else may use the directory. Raises `KafkaStorageError`, `OSError`.
+    Returns the number of bytes truncated. The directory must not be in use. Raises `KafkaStorageError`, `OSError`.
     """
     topic, _, number = path.rpartition("/")[2].rpartition("-")
     for finding in verify_partition(filesystem, path):

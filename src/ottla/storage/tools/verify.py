@@ -1,8 +1,7 @@
-"""`verify_partition`: whether a partition's files are what they should be. Reads everything, changes nothing.
+"""Verify a partition's files by reading all of them, without modifying any.
 
-Finds what a start after a clean stop does not look for: flipped bits, indexes that lie, aborted transactions that the
-transaction index has forgotten. `repairable` findings go when the directory is started without its clean-shutdown file;
-the others lose records.
+This finds what startup after a clean shutdown does not check: flipped bits, wrong index entries, and aborted
+transactions missing from the transaction index.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ _ANY_SIZE: Final = 2**31 - 1
 
 
 class Finding(NamedTuple):
-    """Something that is not as it should be. `loses_bytes` is what a repair would have to cut off, 0 for nothing."""
+    """A problem in a file. `loses_bytes` is how much a repair would truncate."""
 
     path: str
     problem: str
@@ -46,7 +45,7 @@ class Finding(NamedTuple):
 
 
 class _Checked(NamedTuple):
-    """What reading one `.log` showed."""
+    """The result of scanning one `.log`."""
 
     positions: dict[int, int]
     """Last offset of each batch to its position."""
@@ -55,7 +54,7 @@ class _Checked(NamedTuple):
 
 
 def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
-    """Yield what is wrong with a partition's directory, oldest segment first. Raises `OSError`."""
+    """Yield the problems in a partition's directory, oldest segment first. Raises `OSError`."""
     names = set(filesystem.list(directory))
     bases = sorted(int(name.removesuffix(LOG_SUFFIX)) for name in names if _is_log(name))
     is_cut = False
@@ -63,8 +62,8 @@ def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding
         stem = f"{directory}/{format_offset(base_offset)}"
         findings: list[Finding] = []
         checked = _check_log(filesystem, stem + LOG_SUFFIX, base_offset, following, findings)
-        if is_cut:  # a repair leaves nothing of what follows
-            problem = findings[0].problem if findings else "stands behind what is damaged"
+        if is_cut:  # a repair deletes all later segments
+            problem = findings[0].problem if findings else "follows a corrupt segment"
             findings = [Finding(stem + LOG_SUFFIX, problem, filesystem.size(stem + LOG_SUFFIX))]
         is_cut = is_cut or any(finding.loses_bytes for finding in findings)
         yield from findings
@@ -99,20 +98,20 @@ def _check_log(
         findings.append(Finding(path, f"byte {end}: {error}", size_bytes - end))
     else:
         if end < size_bytes:
-            findings.append(Finding(path, f"byte {end}: no whole batch follows", size_bytes - end))
+            findings.append(Finding(path, f"byte {end}: incomplete batch", size_bytes - end))
     finally:
         file.close()
     return checked
 
 
 def _check_batch(file: File, span: BatchSpan, next_offset: int, following: int) -> None:
-    """Raise `KafkaError` for a batch that is damaged or out of order."""
+    """Raise `KafkaError` for a batch that is corrupt or out of order."""
     data = file.pread(span.size_bytes, span.position)
     batch = RecordBatch(data) if span.magic >= CURRENT_MAGIC else LegacyBatch(data)
     if not batch.is_crc_valid():
-        raise CorruptMessage(f"the batch of offset {span.base_offset} fails its checksum")
+        raise CorruptMessage(f"the batch at offset {span.base_offset} fails its checksum")
     if span.base_offset < next_offset or span.last_offset >= following:
-        raise CorruptMessage(f"the batch of offset {span.base_offset} is out of order")
+        raise CorruptMessage(f"the batch at offset {span.base_offset} is out of order")
 
 
 def _note_txn(batch: RecordBatch, open_txns: set[int], checked: _Checked) -> None:
@@ -148,7 +147,7 @@ def _check_indexes(filesystem: FileSystem, stem: str, base_offset: int, checked:
         return
     wrong = [entry for entry in offsets.entries() if checked.positions.get(entry.offset) not in (None, entry.position)]
     if wrong:
-        yield Finding(offsets.path, f"has {len(wrong)} entries that point elsewhere, the first is of {wrong[0].offset}")
+        yield Finding(offsets.path, f"has {len(wrong)} wrong positions, the first for offset {wrong[0].offset}")
 
 
 def _check_txn_index(filesystem: FileSystem, path: str, base_offset: int, checked: _Checked) -> Iterator[Finding]:
@@ -160,7 +159,7 @@ def _check_txn_index(filesystem: FileSystem, path: str, base_offset: int, checke
         return
     missing = checked.aborts - {txn.last_offset for txn in index}
     if missing:
-        yield Finding(path, f"does not name the transaction that was aborted at {min(missing)}")
+        yield Finding(path, f"lacks the transaction aborted at offset {min(missing)}")
 
 
 def _check_snapshot(filesystem: FileSystem, path: str) -> Iterator[Finding]:
@@ -178,7 +177,7 @@ def _check_epochs(filesystem: FileSystem, path: str) -> Iterator[Finding]:
 
 
 def _check_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
-    """Look through a log in Jafka's form. Only of its last segment something would be cut off."""
+    """Verify a Jafka log. A repair truncates only its last segment."""
     starts = find_starts(filesystem, directory)
     expected = starts[0] if starts else 0
     for start in starts:
@@ -193,7 +192,7 @@ def _check_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Fi
 
 
 def _read_jafka_segment(filesystem: FileSystem, path: str, size_bytes: int) -> tuple[int, str]:
-    """Return where the last good message ends, and what is wrong there."""
+    """Return the end of the last valid message and the problem found there."""
     whole_bytes, file = 0, filesystem.open(path)
     try:
         for walked in walk_file(lambda: file, 0, size_bytes, count_records):
@@ -202,7 +201,7 @@ def _read_jafka_segment(filesystem: FileSystem, path: str, size_bytes: int) -> t
         return whole_bytes, str(error)
     finally:
         file.close()
-    return whole_bytes, "no whole message follows"
+    return whole_bytes, "incomplete message"
 
 
 def _is_log(name: str) -> bool:
