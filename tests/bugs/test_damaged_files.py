@@ -159,7 +159,7 @@ def test_the_mark_of_a_clean_stop_goes_before_anything_else(left: tuple[Path, di
             manager.begin_append(TopicPartition("t", 0), make_batch(), leader_epoch=9)
         except PowerCut:
             pass
-        for directory in manager.every_directory:
+        for directory in manager.all_directories:
             directory.release()
         after = {path: path.read_bytes() for path in data.rglob("*") if path.is_file() and path.name != ".lock"}
         assert after == before or not is_marked(data), f"changed before the mark was gone, at {cut_at}"

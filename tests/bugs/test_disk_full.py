@@ -155,7 +155,7 @@ def test_a_broker_on_a_full_disk_stops_in_order(tmp_path: Path, policy: str, cap
             assert await room.append("t", b"2") == 2
 
     asyncio.run(scenario())
-    assert "the next start checks the logs" in caplog.text
+    assert "the next startup recovers the logs" in caplog.text
 
 
 def test_a_small_file_without_room_does_not_end_a_log(tmp_path: Path) -> None:

@@ -201,3 +201,17 @@ def test_appends_that_wait_when_their_log_goes_are_told_so(engine: Engine) -> No
 
     assert len(told) == 1
     assert (told[0] is None) is ticket.is_durable is engine.is_durable_at_once
+
+
+def test_deletion_and_truncation_are_reported(engine: Engine) -> None:
+    for value in (b"0", b"1", b"2"):
+        engine.append(value)
+    engine.run()
+    changed: list[object] = []
+    engine.log.on_advance(changed.append)
+    engine.log.delete_records(TP, 1)
+    engine.run()
+    assert changed == [TP]
+    engine.log.truncate_to(TP, 2)
+    engine.run()
+    assert changed == [TP, TP]

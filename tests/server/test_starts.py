@@ -336,14 +336,14 @@ def take_the_place(directory: Path) -> None:
     ("change", "names", "refusal"),
     [
         (lambda _: None, "kafka-logs-1,kafka-logs-2", None),
-        (empty, "kafka-logs-1,kafka-logs-2", f"directory.id={LOST_ID} is not there, and 9 partitions"),
-        (shutil.rmtree, "kafka-logs-1,kafka-logs-2", f"directory.id={LOST_ID} is not there"),
-        (lambda _: None, "kafka-logs-1", f"directory.id={LOST_ID} is not there"),
+        (empty, "kafka-logs-1,kafka-logs-2", f"directory.id={LOST_ID} is missing, and 9 partitions"),
+        (shutil.rmtree, "kafka-logs-1,kafka-logs-2", f"directory.id={LOST_ID} is missing"),
+        (lambda _: None, "kafka-logs-1", f"directory.id={LOST_ID} is missing"),
         (take_the_place, "kafka-logs-1,kafka-logs-2", None),
         (
             lambda second: shutil.copytree(second.parent / f"kafka-logs-1/{SPREAD}", second / f"{SPREAD}"),
             "kafka-logs-1,kafka-logs-2",
-            f"{SPREAD} lies in both",
+            f"{SPREAD} exists in both",
         ),
     ],
     ids=["both", "not mounted", "no folder", "not named", "in place of the lost one", "a partition in both"],
@@ -352,7 +352,7 @@ def test_a_start_with_one_directory_of_two(
     tmp_path: Path, change: Callable[[Path], object], names: str, refusal: str | None
 ) -> None:
     """A disk that is not mounted must not be taken for one that is empty. Kafka refuses an empty directory, too, and a
-    partition that lies in both; of a directory that is not named any more it serves nothing."""
+    partition that exists in both; of a directory that is not named any more it serves nothing."""
     with tarfile.open(GOLDEN / "multi-dir.tar.gz") as archive:
         archive.extractall(tmp_path, filter="fully_trusted")
     change(tmp_path / "kafka-logs-2")

@@ -74,7 +74,7 @@ class Workload:
         self.timers = Timers()
         self.offload = ManualOffload()
         self.manager = open_manager(files, clock, self.offload)
-        self.manager.start_housekeeping(self.timers, BrokerConfig.from_properties(PROPERTIES))
+        self.manager.start_maintenance(self.timers, BrokerConfig.from_properties(PROPERTIES))
         self.acknowledged = {partition: Acknowledged() for partition in CONFIGS}
         self.sequence = {partition: 0 for partition in CONFIGS}
 

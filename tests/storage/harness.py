@@ -19,7 +19,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.manager import LogManager
@@ -84,10 +84,10 @@ def make_host(
     filesystem: FileSystem | None = None,
     clock: ManualClock | None = None,
     pause: Callable[[], None] = lambda: None,
-) -> tuple[LogHost, ManualOffload]:
+) -> tuple[LogContext, ManualOffload]:
     offload = ManualOffload()
     filesystem = LocalFileSystem() if filesystem is None else filesystem
-    host = LogHost(
+    host = LogContext(
         clock=ManualClock() if clock is None else clock,
         filesystem=filesystem,
         offload=offload,
@@ -99,7 +99,7 @@ def make_host(
 
 
 def open_log(
-    directory: Path, config: LogConfig | None = None, *, host: LogHost | None = None, point: LoadPoint = CLEAN
+    directory: Path, config: LogConfig | None = None, *, host: LogContext | None = None, point: LoadPoint = CLEAN
 ) -> PartitionLog:
     """Open, or make, the log of `TP` in a directory of its own."""
     host = make_host()[0] if host is None else host
@@ -141,7 +141,7 @@ class Kept:
         self.offload = ManualOffload()
         self.manager = start_manager(directory, clock=self.clock, offload=self.offload, **settings)
         properties = {"log.dirs": str(directory), **settings.get("properties", {})}
-        self.manager.start_housekeeping(self.timers, BrokerConfig.from_properties(properties))
+        self.manager.start_maintenance(self.timers, BrokerConfig.from_properties(properties))
 
     def advance(self, seconds: float) -> None:
         """Let time pass; what falls due is done to its end."""

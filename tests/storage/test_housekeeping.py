@@ -121,7 +121,7 @@ def test_logs_that_nobody_touched_since_the_start_lose_old_segments_too(tmp_path
 
     again = Kept(tmp_path, properties={**CHECK, "log.retention.ms": str(HOUR_MS)})
     again.advance(1)
-    assert TP not in again.manager.opened, "nothing has expired, so nothing is opened"
+    assert TP not in again.manager.loader.opened, "nothing has expired, so nothing is opened"
     again.advance(HOUR_MS / 1000)
 
     assert again.manager.offsets(TP).log_start_offset == 4

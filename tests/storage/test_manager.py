@@ -17,7 +17,7 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
-from ottla.storage.partitions.future_log import WHOLE_MARK
+from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.testing.clock import ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
@@ -148,7 +148,7 @@ def test_directory_of_a_topic_that_is_there_after_all_is_taken_back(tmp_path: Pa
     manager.open()
     manager.find_logs()
 
-    manager.settle_deleted(topic_of)
+    manager.resolve_deleted(topic_of)
 
     assert manager.offsets(TP).log_end_offset == 1
     assert not list(tmp_path.glob("*-delete"))
@@ -161,7 +161,7 @@ def test_finding_logs_changes_nothing(tmp_path: Path) -> None:
     manager.close()
     future = tmp_path / f"t-0.{'0' * 32}-future"
     (tmp_path / "t-0").rename(future)
-    (future / WHOLE_MARK).touch()
+    (future / COMPLETE_MARKER).touch()
     names = sorted(tmp_path.rglob("*"))
     manager = make_manager(tmp_path)
     manager.open()
@@ -185,7 +185,7 @@ def test_the_topic_that_came_in_between_makes_room(tmp_path: Path) -> None:
     manager = make_manager(tmp_path)
     manager.open()
     manager.find_logs()
-    manager.settle_deleted(topic_of)
+    manager.resolve_deleted(topic_of)
     assert manager.offsets(TP).log_end_offset == 2
     assert len(list(tmp_path.glob("t-0.*-stray"))) == 1
 
@@ -196,7 +196,7 @@ def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, f
     kept.manager.create(TP, TOPIC_ID, LogConfig())
     discarded = tmp_path / f"t-0.{TOPIC_ID.hex()}-delete"
     discarded.mkdir()
-    kept.manager.settle_deleted(lambda topic_id, partition: found)
+    kept.manager.resolve_deleted(lambda topic_id, partition: found)
     kept.advance(0.1)
     assert not discarded.exists()
     assert kept.manager.offsets(TP).log_end_offset == 0
@@ -205,7 +205,7 @@ def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, f
 def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path: Path) -> None:
     faults = Faults(Random(1))
     kept = Kept(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
-    metadata = kept.manager.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
+    metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.append(make_batch(), leader_epoch=0)
     faults.fails = lambda call, path: call == "sync_file" and path == metadata.active.file.path
@@ -216,7 +216,7 @@ def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path:
 
 def test_a_deleted_topics_files_stay_when_the_disk_will_never_know(tmp_path: Path) -> None:
     kept = Kept(tmp_path)
-    metadata = kept.manager.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
+    metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.fail(KafkaStorageError("the metadata's flush failed"))
     kept.manager.delete(TP)
@@ -463,10 +463,10 @@ def test_silent_producers_are_forgotten_when_that_is_due(tmp_path: Path) -> None
     manager = start_manager(tmp_path, clock=clock)
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=0), leader_epoch=0)
-    manager.expire_producers()
+    manager.loader.expire_producers()
     assert len(manager.log(TP).producers) == 1
     clock.advance(86_400)
-    manager.expire_producers()
+    manager.loader.expire_producers()
     assert len(manager.log(TP).producers) == 0
 
 
@@ -580,7 +580,7 @@ def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) 
     """A new topic's first records are flushed before the metadata is: then they bring it to disk themselves."""
     files, offload = MemoryFileSystem(ManualClock()), ManualOffload()
     manager = start_manager(Path("/data"), fsync=True, filesystem=files, offload=offload)
-    metadata = manager.open_metadata_log(manager.directories[0], LogConfig(), 0)
+    metadata = manager.loader.open_metadata_log(manager.directories[0], LogConfig(), 0)
     metadata.append(make_batch(), leader_epoch=0)
     offload.run_all()
     metadata.append(make_batch(), leader_epoch=0)
@@ -600,7 +600,7 @@ def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) 
 
 def test_a_new_log_takes_nothing_where_the_record_of_its_topic_was_lost(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
-    metadata = manager.open_metadata_log(manager.directories[0], LogConfig(), 0)
+    metadata = manager.loader.open_metadata_log(manager.directories[0], LogConfig(), 0)
     manager.create(TP, TOPIC_ID, LogConfig())
     metadata.fail(KafkaStorageError("the metadata's flush failed"))
 
@@ -657,7 +657,7 @@ def test_log_whose_newest_segment_is_damaged_names_the_file_and_the_place(tmp_pa
     data[position + 8 : position + 12] = bytes(4)
     path.write_bytes(data)
 
-    with pytest.raises(KafkaStorageError, match=f"{path}: no batch begins at position {position}: "):
+    with pytest.raises(KafkaStorageError, match=f"{path}: invalid batch at position {position}: "):
         start_manager(tmp_path).offsets(TP)
 
 

@@ -137,7 +137,7 @@ def load_again(tmp_path: Path) -> list[bytes | None]:
     [
         (8, 0x80, "-2147483"),
         (11, 3, "3 bytes long"),
-        (9, 1, "no whole batch follows"),
+        (9, 1, "incomplete batch"),
         (16, 66, "66"),
         (40, 0x80, "fails its checksum"),
         (-1, 0x80, "fails its checksum"),
@@ -172,7 +172,7 @@ def test_a_segment_that_ends_within_a_batch_is_damage(tmp_path: Path, slot: int)
     paths, size = stored_batches(tmp_path)
     paths[slot].write_bytes(paths[slot].read_bytes()[: 2 * size - 5])
 
-    with pytest.raises(KafkaStorageError, match=f"{paths[slot]}, byte {size}: no whole batch follows"):
+    with pytest.raises(KafkaStorageError, match=f"{paths[slot]}, byte {size}: incomplete batch"):
         load_again(tmp_path)
 
 

@@ -80,7 +80,7 @@ class LocalEngine:
     async def open(self) -> EngineParts:
         with _as_start_error():
             if self._is_read_only:
-                self._check_there()
+                self._check_directories_exist()
             self._log.open()
             self._meta = self._claim_directories()
             self._log.find_logs()
@@ -95,7 +95,7 @@ class LocalEngine:
         state = LocalStateStore(self._log, self._clock, offsets_codec)
         return EngineParts(
             log=self._log,
-            directories=self._log,
+            directories=self._log.directory_admin,
             state=ReadOnlyStateStore(state, self._offload) if self._is_read_only else state,
             metadata=self._metadata,
             membership=self._membership,
@@ -111,23 +111,23 @@ class LocalEngine:
                 self._format_metadata(self._metadata_log)
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
-            self._log.settle_deleted(self._topic_of)
+            self._log.resolve_deleted(self._topic_of)
             self._metadata.begin()
-            if self._log.has_unchecked:
+            if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)
         self._is_recovered = True
-        self._metadata.settings.watch(self._follow_settings)
+        self._metadata.settings.watch(self._apply_settings)
         self._metadata.register(self._identity(self._meta, listeners))
-        if foreign := self._log.logs_from_jafka():
-            self._take_over(foreign)
+        if foreign := self._log.foreign_logs():
+            self._adopt_jafka_logs(foreign)
         self._metadata.watch_snapshot_age(self._timers, self._clock)
 
     def start_background_tasks(self) -> None:
         if not self._is_read_only:
-            self._log.start_housekeeping(self._timers, self._metadata.settings.values)
+            self._log.start_maintenance(self._timers, self._metadata.settings.values)
 
     def jafka_logs(self) -> ByteLogs:
-        return self._log.jafka
+        return self._log.formats.jafka
 
     async def close(self) -> None:
         if self._is_recovered:
@@ -138,17 +138,17 @@ class LocalEngine:
         if self._is_recovered and not self._is_read_only:
             self._log.close(self._metadata.broker_epoch)
         else:
-            for directory in self._log.every_directory:
+            for directory in self._log.all_directories:
                 directory.release()
 
-    def _check_there(self) -> None:
+    def _check_directories_exist(self) -> None:
         for path in self._config.log_dirs:
             if not self._filesystem.is_directory(path):
                 raise StartError(f"there is no directory {path} to serve read-only")
 
     def _claim_directories(self) -> MetaProperties:
-        """Give new directories an identity as this broker's own. Returns the first one's."""
-        directories = self._log.every_directory
+        """Assign this broker's identity to new directories. Returns the first directory's."""
+        directories = self._log.all_directories
         known = next((directory.meta for directory in directories if directory.meta is not None), None)
         if known is not None and known.node_id != self._config.node_id:
             raise StartError(
@@ -180,7 +180,7 @@ class LocalEngine:
     def _find_metadata_log(self) -> MetadataLog:
         node_id = self._config.node_id
         wanted = self._config.text("metadata.log.dir")
-        directory = find_metadata_directory(self._log.every_directory, self._filesystem, wanted)
+        directory = find_metadata_directory(self._log.all_directories, self._filesystem, wanted)
         store = MetadataLog(
             self._log,
             directory,
@@ -193,15 +193,15 @@ class LocalEngine:
             if self._is_read_only:
                 raise StartError(f"{directory.path} has no metadata log: there is nothing to serve read-only")
             if self._log.count_logs_of_topics():
-                raise StartError(f"{directory.path} has partitions, but the metadata log that knows them is gone")
+                raise StartError(f"{directory.path} has partitions, but its metadata log is missing; restore it")
         return store
 
     def _check_directories(self, view: MetadataView) -> None:
-        """Compare the directories with those that this broker had when it was last registered."""
+        """Compare the directories with those in the broker's last registration."""
         registered = view.broker(self._config.node_id)
         known = registered.log_dirs if registered is not None else ()
         check_known(self._log.directories, known)
-        if not self._is_read_only:  # what is left may be looked at
+        if not self._is_read_only:  # a partial copy may be served read-only
             ours = (
                 TopicPartition(topic.name, partition.partition)
                 for topic in view.topics()
@@ -231,7 +231,7 @@ class LocalEngine:
         )
 
     def _quorum_listeners(self) -> list[QuorumListener]:
-        """Where a Kafka with this configuration would listen for its quorum; without one, where Kafka's own does."""
+        """Return the configured controller listeners, or else Kafka's default one."""
         listeners = self._config.controller_listeners
         return [QuorumListener(one.name, one.host or local_host_name(), one.port) for one in listeners] or [
             QuorumListener("CONTROLLER", "localhost", 9093)
@@ -248,8 +248,8 @@ class LocalEngine:
             rack=self._config.rack,
         )
 
-    def _take_over(self, logs: Sequence[TopicPartition]) -> None:
-        from ottla.broker.adapters.jafka_topics import take_over  # once in a directory's life
+    def _adopt_jafka_logs(self, logs: Sequence[TopicPartition]) -> None:
+        from ottla.broker.adapters.jafka_topics import take_over  # rarely needed
 
         try:
             take_over(self._metadata, logs)
@@ -257,18 +257,18 @@ class LocalEngine:
             raise StartError(str(error)) from error
 
     def _topic_of(self, topic_id: TopicId, partition: int) -> str | None:
-        """The name of the topic that has this id and this partition."""
+        """Return the name of the topic with this id, if it has the partition."""
         image = self._metadata.view.topic_by_id(topic_id)
         return None if image is None or partition >= len(image.partitions) else image.name
 
     def _log_config(self, topic: str) -> LogConfig:
-        """The settings by which a log is made whole again; those of a topic that is gone are the broker's."""
+        """Return a topic's settings for recovery; the broker's defaults for a deleted topic."""
         image = self._metadata.view.topic(topic)
         return self._metadata.settings.log_config({} if image is None else image.configs)
 
-    def _follow_settings(self, settings: BrokerConfig) -> None:
-        self._log.forget_producers_after(settings.integer("producer.id.expiration.ms"))
-        self._log.configure_housekeeping(settings)
+    def _apply_settings(self, settings: BrokerConfig) -> None:
+        self._log.loader.set_producer_expiration(settings.integer("producer.id.expiration.ms"))
+        self._log.configure_maintenance(settings)
 
 
 @contextmanager
@@ -281,7 +281,7 @@ def _as_start_error() -> Iterator[None]:
 
 def _overlay(clock: Clock) -> FileSystem:
     from ottla.storage.fs.read_only import (
-        OverlayFileSystem,  # few brokers write nothing
+        OverlayFileSystem,  # rarely needed
         ReadOnlyFiles,
     )
 

@@ -8,7 +8,7 @@ from functools import partial
 from ottla.engine import Offload
 
 
-class Background:
+class BackgroundTasks:
     """Counts running tasks without ordering them. All methods are called on the event loop."""
 
     __slots__ = ("_offload", "_when_idle", "is_stopping", "running")

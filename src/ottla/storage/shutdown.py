@@ -1,14 +1,18 @@
-"""How a log ends: its indexes are written and it is flushed, on threads as long as there is time, then here.
-
-What cannot be written fails the log, and is checked by the next start. When that is done, and what else is written
-then, `manager` decides.
-"""
+"""The final flush of all logs, their checkpoints and the clean-shutdown files."""
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Sequence
+
 from ottla.errors import KafkaStorageError
 from ottla.storage.flush.flusher import Flushable
+from ottla.storage.formats import LogFormat
+from ottla.storage.loader import LogLoader
 from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.logdir.checkpointer import Checkpointer
+
+_log = logging.getLogger(__name__)
 
 
 def prepare_close(log: PartitionLog) -> None:
@@ -19,7 +23,37 @@ def prepare_close(log: PartitionLog) -> None:
         log.fail(KafkaStorageError(f"{log.partition} cannot be closed: {error}"))
 
 
-def flush_now(log: Flushable, synced: set[str]) -> bool:
+def shut_down(
+    loader: LogLoader, formats: Sequence[LogFormat], checkpointer: Checkpointer, broker_epoch: int, is_idle: bool
+) -> None:
+    """Flush and close all logs, write the checkpoints and then the clean-shutdown files, and release the locks.
+
+    No clean-shutdown file is written after a write error or unless `is_idle`, nor in a directory with a log that could
+    not be recovered. The next startup then runs recovery.
+    """
+    registry = loader.registry
+    logs: list[Flushable] = [*loader.opened.values(), *(log for log_format in formats for log in log_format.opened())]
+    synced: set[str] = set()  # no files are created during these flushes, so one sync per directory is enough
+    results = [_flush_now(log, synced) for log in logs]
+    try:
+        for log_format in formats:
+            log_format.close()
+        results += [_close_log(log) for log in loader.opened.values()]
+        checkpointer.write_now()
+        if is_idle and all(results):
+            unclean = {location.directory for location in registry.by_partition.values() if not location.is_clean}
+            for directory in registry.all_directories:
+                if directory not in unclean:
+                    directory.write_clean_shutdown(broker_epoch)
+    except OSError as error:  # for example a full disk; acknowledged data is not affected
+        _log.error("cannot record a clean shutdown, so the next startup recovers the logs: %s", error)
+    finally:
+        loader.opened.clear()
+        for directory in registry.all_directories:
+            directory.release()
+
+
+def _flush_now(log: Flushable, synced: set[str]) -> bool:
     """Flush a log on this thread. Returns False if it fails or had failed.
 
     Directories in `synced` are skipped, and newly synced ones are added.
@@ -39,7 +73,7 @@ def flush_now(log: Flushable, synced: set[str]) -> bool:
     return log.failure is None and not log.has_unflushed
 
 
-def close_log(log: PartitionLog) -> bool:
+def _close_log(log: PartitionLog) -> bool:
     """Close a flushed log. Returns False if it fails or had failed."""
     try:
         log.close()

@@ -54,7 +54,7 @@ class LocalStateStore:
                         yield loaded
         except (KafkaError, OSError) as error:
             raise KafkaStorageError(
-                f"{partition} cannot be loaded: {reader.place}{error} (with the broker stopped, `ottla storage verify` "
+                f"{partition} cannot be loaded: {reader.location}{error} (after a shutdown, `ottla storage verify` "
                 "shows what `ottla storage repair` would truncate)"
             ) from error
 
@@ -104,21 +104,21 @@ class _SegmentReader:
         self._position = 0
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """The current file and position, as a message prefix."""
         return f"{self._path}, byte {self._position}: " if self._path else ""
 
     def batches(self, segment: Segment) -> Iterator[RecordBatch | LegacyBatch]:
         """Yield a segment's batches. Raises `CorruptMessage` for an incomplete one, `OSError`."""
         self._path, self._position = segment.file.path, 0
-        piece_bytes = LOAD_BYTES
+        chunk_bytes = LOAD_BYTES
         while self._position < segment.size_bytes:
-            data = segment.file.get().pread(min(piece_bytes, segment.size_bytes - self._position), self._position)
+            data = segment.file.get().pread(min(chunk_bytes, segment.size_bytes - self._position), self._position)
             begin = self._position
             for batch in split_any(data):
                 yield batch
                 self._position += int(batch.size_in_bytes)
-            piece_bytes = LOAD_BYTES if self._position > begin else self._full_batch_size(data, segment)
+            chunk_bytes = LOAD_BYTES if self._position > begin else self._full_batch_size(data, segment)
         if segment.has_torn_end:
             raise CorruptMessage("incomplete batch")
 

@@ -199,7 +199,7 @@ def test_nothing_is_compacted_where_the_cleaner_is_off(tmp_path: Path) -> None:
     topic = Compacted(tmp_path, {"log.cleaner.enable": "false"})
     for value in range(20):
         topic.put((b"k", b"%d" % value))
-    topic.kept.manager.configure_housekeeping(BrokerConfig.from_properties({"log.cleaner.enable": "false"}))
+    topic.kept.manager.configure_maintenance(BrokerConfig.from_properties({"log.cleaner.enable": "false"}))
     topic.clean()
     topic.kept.advance(1000)
     assert len(topic.records()) == 20
@@ -470,7 +470,7 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
     path.write_bytes(data)
     topic.clean()
     topic.kept.advance(5)
-    assert sum("is not compacted any more" in record.getMessage() for record in caplog.records) == 1
+    assert sum("is uncleanable" in record.getMessage() for record in caplog.records) == 1
     assert path.read_bytes() == data
     assert topic.put((b"k", b"still taken")) == 10
 

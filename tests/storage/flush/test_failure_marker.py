@@ -90,4 +90,4 @@ def test_a_recovery_that_cannot_sync_is_a_failed_flush(seed: int) -> None:
 def test_only_segments_in_doubt_are_written_anew(caplog: pytest.LogCaptureFixture) -> None:
     left = fail_a_flush(MemoryFileSystem(ManualClock()), durable=9, lost=1)
     begin(left)
-    assert "a flush had failed; 1 segments from offset 9 on are written anew" in caplog.text
+    assert "rewrote 1 segments from offset 9 on" in caplog.text

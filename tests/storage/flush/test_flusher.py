@@ -13,7 +13,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit, Ticket
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.flush.flusher import MOST_AT_ONCE, flushes_at_once
+from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
@@ -255,11 +255,11 @@ def test_thousands_of_logs_do_not_have_their_files_open_at_once(tmp_path: Path) 
     manager.open()
     manager.load()
     tickets = []
-    for number in range(3 * MOST_AT_ONCE):
+    for number in range(3 * MAX_CONCURRENT_FLUSHES):
         partition = TopicPartition("t", number)
         manager.create(partition, TOPIC_ID, LogConfig())
         tickets.append(manager.begin_append(partition, make_batch(), leader_epoch=0))
-    manager.delete(TopicPartition("t", 2 * MOST_AT_ONCE))
+    manager.delete(TopicPartition("t", 2 * MAX_CONCURRENT_FLUSHES))
 
     begun = []
     while offload.callbacks or offload.work:
@@ -268,7 +268,7 @@ def test_thousands_of_logs_do_not_have_their_files_open_at_once(tmp_path: Path) 
         if offload.work:
             offload.run_work()
 
-    assert max(begun) == MOST_AT_ONCE
+    assert max(begun) == MAX_CONCURRENT_FLUSHES
     assert sum(ticket.is_durable for ticket in tickets) == len(tickets) - 1
     idle: list[bool] = []
     manager.when_idle(lambda: idle.append(True))
@@ -325,8 +325,8 @@ def test_a_log_deleted_while_its_flush_waits_for_descriptors_ends_it(call: str) 
 
 
 @pytest.mark.parametrize(
-    ("descriptor_limit", "flushes"), [(1, 1), (64, 8), (256, 32), (1024, MOST_AT_ONCE), (1 << 20, 64)]
+    ("descriptor_limit", "flushes"), [(1, 1), (64, 8), (256, 32), (1024, MAX_CONCURRENT_FLUSHES), (1 << 20, 64)]
 )
 def test_flushes_leave_most_descriptors_to_each_other(descriptor_limit: int, flushes: int) -> None:
     """Each may need one more than it holds, and all would wait for each other."""
-    assert flushes_at_once(descriptor_limit) == flushes
+    assert flush_concurrency(descriptor_limit) == flushes

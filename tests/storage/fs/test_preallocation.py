@@ -80,7 +80,7 @@ def test_the_file_is_as_large_as_what_was_written(tmp_path: Path) -> None:
     log.active.file.close_if_idle()
     log.append(make_batch(), leader_epoch=0)
     again = open_log(tmp_path, CONFIG, point=UNCLEAN)
-    assert (again.log_end_offset, again.cut_bytes) == (2, 0)
+    assert (again.log_end_offset, again.truncated_bytes) == (2, 0)
 
 
 def test_the_blocks_are_there_and_go_with_the_trim(tmp_path: Path) -> None:
@@ -100,7 +100,7 @@ def test_without_room_no_segment_begins_and_the_old_one_stays(tmp_path: Path) ->
     log = open_log(tmp_path, LogConfig(internal_segment_bytes=100, preallocate=True), host=host)
     log.append(make_batch(), leader_epoch=0)
     faults.fails = lambda call, _: call == "preallocate"
-    with pytest.raises(KafkaStorageError, match="no new segment"):
+    with pytest.raises(KafkaStorageError, match="cannot roll"):
         log.append(make_batch(), leader_epoch=0)
     assert sorted(path.name for path in tmp_path.glob("*.log")) == [FIRST]
     faults.fails = None

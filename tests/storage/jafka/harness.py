@@ -9,9 +9,9 @@ from pathlib import Path
 
 from ottla.config.log_config import LogConfig
 from ottla.storage.jafka.log import JafkaLogSettings
-from ottla.storage.jafka.mirror import JafkaCopy
+from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 from tests.storage.harness import TP, make_host
 
 EVERY_MESSAGE = JafkaLogSettings(flush_messages=1)
@@ -23,19 +23,19 @@ def open_copy(
     path: Path,
     settings: JafkaLogSettings = EVERY_MESSAGE,
     *,
-    host: LogHost | None = None,
+    host: LogContext | None = None,
     config: LogConfig = KEPT_A_SECOND,
     kafka_offset: int = 0,
-) -> JafkaCopy:
+) -> JafkaMirror:
     host = make_host()[0] if host is None else host
-    return JafkaCopy(host, str(path), config, settings, kafka_offset=kafka_offset)
+    return JafkaMirror(host, str(path), config, settings, kafka_offset=kafka_offset)
 
 
 def open_topic_log(
     path: Path,
     settings: JafkaLogSettings = EVERY_MESSAGE,
     *,
-    host: LogHost | None = None,
+    host: LogContext | None = None,
     config: LogConfig = KEPT_A_SECOND,
     is_clean: bool = True,
 ) -> JafkaTopicLog:

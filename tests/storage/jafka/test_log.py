@@ -174,10 +174,10 @@ def test_old_segments_go_and_positions_go_on(tmp_path: Path) -> None:
     clock.advance(0.9)
     append(log, 1)
     clock.advance(0.2)
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {400: 100}
     clock.advance(1)
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {500: 0}
     assert (log.start, log.readable_end) == (500, 500)
     log.close()
@@ -188,9 +188,9 @@ def test_old_segments_go_and_positions_go_on(tmp_path: Path) -> None:
 def test_spare_segments_go_by_size(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL, config=LogConfig(retention_bytes=600))
     append(log, 12)
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
 
 

@@ -142,14 +142,14 @@ def test_many_logs_are_swept_a_few_at_a_time_and_none_once_the_broker_stops(tmp_
     for partition in partitions:
         manager.create(partition, TOPIC_ID, JAFKA)
     offload.run_loop()  # all have their directory
-    manager.jafka.sweep()
-    assert len(list(manager.jafka.opened())) == 20
+    manager.formats.jafka.apply_retention()
+    assert len(list(manager.formats.jafka.opened())) == 20
     manager.delete(partitions[25])
     offload.callbacks.popleft()()
-    assert len(list(manager.jafka.opened())) == 39
+    assert len(list(manager.formats.jafka.opened())) == 39
     manager.prepare_close()
     offload.run_all()
-    assert len(list(manager.jafka.opened())) == 39
+    assert len(list(manager.formats.jafka.opened())) == 39
     manager.close()
 
 
@@ -184,11 +184,11 @@ def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp
 def test_the_copy_of_a_deleted_log_goes_with_it(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())
-    copy = manager.jafka.beside(TP, 0)
+    copy = manager.formats.jafka.beside(TP, 0)
     copy.append(message(b"old"), 1, 1)
     manager.delete(TP)
     manager.create(TP, TOPIC_ID, LogConfig())
-    assert manager.jafka.beside(TP, 0).end == 0
+    assert manager.formats.jafka.beside(TP, 0).end == 0
     manager.close()
 
 
@@ -196,22 +196,22 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
     kept = Kept(tmp_path, properties={"log.dirs": f"{here},{there}"})
     manager = kept.manager
-    manager.move_to_directory(TP, str(here))
+    manager.directory_admin.move_to_directory(TP, str(here))
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(), leader_epoch=0)
-    manager.jafka.beside(TP, 0)
-    with pytest.raises(KafkaStorageError, match="stay where they are"):
-        manager.move_to_directory(TP, str(there))
+    manager.formats.jafka.beside(TP, 0)
+    with pytest.raises(KafkaStorageError, match="cannot be moved"):
+        manager.directory_admin.move_to_directory(TP, str(there))
     other = TopicPartition("other", 0)
-    manager.move_to_directory(other, str(here))
+    manager.directory_admin.move_to_directory(other, str(here))
     manager.create(other, TOPIC_ID, LogConfig())
     manager.begin_append(other, make_batch(), leader_epoch=0)
-    manager.move_to_directory(other, str(there))
+    manager.directory_admin.move_to_directory(other, str(there))
     with pytest.raises(KafkaStorageError, match="is moving"):
-        manager.jafka.beside(other, 0)
+        manager.formats.jafka.beside(other, 0)
     for _ in range(20):
         kept.advance(0.1)
-    assert manager.jafka.beside(other, 0).end == 0
+    assert manager.formats.jafka.beside(other, 0).end == 0
     manager.close()
 
 

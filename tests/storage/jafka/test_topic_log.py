@@ -194,14 +194,14 @@ def test_numbers_stay_when_old_segments_go(tmp_path: Path) -> None:
     clock.advance(0.9)
     fill(log, 1)
     clock.advance(0.2)
-    log.sweep()
+    log.apply_retention()
     assert (segments(tmp_path), log.start) == ({800: 100}, 800)
     assert numbers(log) == [8]
     log.close()
     again = open_topic_log(tmp_path, SMALL, host=make_host(clock=clock)[0])
     assert numbers(again) == [8]
     clock.advance(2)
-    again.sweep()
+    again.apply_retention()
     assert segments(tmp_path) == {900: 0}
     again.close()
     last = open_topic_log(tmp_path, SMALL, is_clean=False)
@@ -213,7 +213,7 @@ def test_numbers_stay_when_old_segments_go(tmp_path: Path) -> None:
 def test_spare_segments_go_by_size(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL, config=LogConfig(retention_bytes=600, ottla_format="jafka"))
     fill(log, 12)
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
     assert numbers(log) == list(range(4, 12))
 
@@ -222,7 +222,7 @@ def test_nothing_goes_where_the_topic_says_so(tmp_path: Path) -> None:
     config = LogConfig(retention_bytes=0, cleanup_policy=frozenset(), ottla_format="jafka")
     log = open_topic_log(tmp_path, SMALL, config=config)
     fill(log, 12)
-    log.sweep()
+    log.apply_retention()
     assert log.start == 0
 
 
@@ -233,7 +233,7 @@ def test_a_segment_whose_end_could_not_be_noted_goes_all_the_same(tmp_path: Path
     files.is_failing = True
     fill(log, 9)
     clock.advance(2)
-    log.sweep()
+    log.apply_retention()
     assert segments(tmp_path) == {900: 0}
     assert log.offsets() == LogOffsets(9, 9, 9, 9)
 
@@ -342,7 +342,7 @@ def test_what_a_crash_tore_is_cut_and_whole_messages_stay(tmp_path: Path) -> Non
         with (tmp_path / f"{400:020d}.jafka").open("ab") as file:
             file.write(junk)
         again = open_topic_log(tmp_path, SMALL, is_clean=False)
-        assert again.cut_bytes == len(junk)
+        assert again.truncated_bytes == len(junk)
         assert numbers(again) == list(range(6))
         assert segments(tmp_path) == {0: 400, 400: 200}
 
@@ -383,7 +383,7 @@ def test_a_start_behind_the_files_is_told(tmp_path: Path) -> None:
     fill(log, 5)
     log.delete_records(5)
     (tmp_path / f"{400:020d}.jafka").rename(tmp_path / f"{0:020d}.jafka")
-    with pytest.raises(KafkaStorageError, match="starts behind"):
+    with pytest.raises(KafkaStorageError, match="before the log start"):
         open_topic_log(tmp_path, SMALL)
 
 

@@ -191,7 +191,7 @@ def test_a_log_that_changes_between_loading_and_opening_is_not_opened(tmp_path: 
     loaded(log)
     path = tmp_path / METADATA / f"{0:020d}.log"
     path.write_bytes(path.read_bytes()[:-10])
-    with pytest.raises(KafkaStorageError, match="what was loaded"):
+    with pytest.raises(KafkaStorageError, match="as loaded"):
         log.open(CONFIG)
     manager.directories[0].release()
 
@@ -355,7 +355,7 @@ def test_a_damaged_length_before_the_end_is_refused(tmp_path: Path) -> None:
     data = bytearray(path.read_bytes())
     data[8] = 0x40  # the first batch claims to be longer than the file
     path.write_bytes(data)
-    with pytest.raises(KafkaStorageError, match="damaged at byte 0"):
+    with pytest.raises(KafkaStorageError, match="corrupt at byte 0"):
         start(tmp_path)
 
 
@@ -435,7 +435,7 @@ def test_a_hole_in_what_was_never_acknowledged_is_cut_off(tmp_path: Path, caplog
     _, log = start(tmp_path)
 
     assert loaded(log) == [b"level", b"a"]
-    assert f"is damaged at byte {hole}: offset 4 and what follows goes" in caplog.text
+    assert f"is corrupt at byte {hole}: truncating unacknowledged records from offset 4" in caplog.text
     log.become_leader()
     append(log, b"e")
     assert loaded(log) == [b"level", b"a", b"e"]
@@ -451,7 +451,7 @@ def test_a_hole_in_what_was_acknowledged_is_refused(tmp_path: Path) -> None:
     run.die()
     run.make_hole(hole)
     left = run.path.read_bytes()
-    with pytest.raises(KafkaStorageError, match=f"damaged at byte {hole}: it has records up to offset 3, and .* to 4"):
+    with pytest.raises(KafkaStorageError, match=f"corrupt at byte {hole}: it has records up to offset 3, and .* to 4"):
         start(tmp_path)
     assert run.path.read_bytes() == left
 

@@ -9,7 +9,7 @@ import pytest
 from ottla.errors import KafkaStorageError
 from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
-from ottla.storage.kraft.segments import Damage, GoodPart, MetadataSegments
+from ottla.storage.kraft.segments import Corruption, MetadataSegments, ValidPrefix
 from ottla.storage.log.index import OffsetIndex
 
 
@@ -29,7 +29,7 @@ def segments_of(directory: Path) -> MetadataSegments:
     return MetadataSegments(LocalFileSystem(), str(directory))
 
 
-def offsets(directory: Path, offset: int = 0, damage: Damage | None = None) -> list[int]:
+def offsets(directory: Path, offset: int = 0, damage: Corruption | None = None) -> list[int]:
     return [batch.base_offset for batches in segments_of(directory).read(offset, damage) for batch in batches]
 
 
@@ -41,7 +41,7 @@ def test_batches_are_read_from_an_offset_on_across_segments(tmp_path: Path) -> N
 
 def test_a_directory_that_is_not_there_has_nothing(tmp_path: Path) -> None:
     assert offsets(tmp_path / "none") == []
-    assert segments_of(tmp_path / "none").find_good_part() == GoodPart(0, None)
+    assert segments_of(tmp_path / "none").find_valid_prefix() == ValidPrefix(0, None)
 
 
 def test_batches_of_any_size_are_read(tmp_path: Path) -> None:
@@ -106,18 +106,18 @@ def test_a_damaged_batch_is_refused_unless_the_log_is_known_to_end_there(tmp_pat
     with pytest.raises(KafkaStorageError, match="checksum"):
         offsets(tmp_path)
 
-    good = segments_of(tmp_path).find_good_part()
+    good = segments_of(tmp_path).find_valid_prefix()
 
-    assert good == GoodPart(1, Damage(0, len(batch_at(0)), is_inside=True))
-    assert [offsets(tmp_path, offset, good.damage) for offset in (0, 1, 3)] == [[0], [], []]
+    assert good == ValidPrefix(1, Corruption(0, len(batch_at(0)), is_inside=True))
+    assert [offsets(tmp_path, offset, good.corruption) for offset in (0, 1, 3)] == [[0], [], []]
 
 
 def test_a_torn_end_has_nothing_behind_it(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), batch_at(1)[:-3])
-    assert segments_of(tmp_path).find_good_part() == GoodPart(1, Damage(0, len(batch_at(0)), is_inside=False))
+    assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(1, Corruption(0, len(batch_at(0)), is_inside=False))
 
 
 def test_what_can_begin_no_batch_is_damage(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), b"\0" * 100)
-    with pytest.raises(KafkaStorageError, match="damaged"):
+    with pytest.raises(KafkaStorageError, match="corrupt"):
         offsets(tmp_path)

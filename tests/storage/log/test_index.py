@@ -76,14 +76,14 @@ def test_full_index_takes_no_entry(tmp_path: Path) -> None:
     index = offset_index(tmp_path, max_size_bytes=8)
     index.append(5, 50)
     assert index.is_full
-    with pytest.raises(ValueError, match="no room"):
+    with pytest.raises(ValueError, match="is full"):
         index.append(6, 60)
 
 
 def test_time_index_keeps_one_slot_for_the_roll(tmp_path: Path) -> None:
     index = time_index(tmp_path, max_size_bytes=24)
     index.maybe_append(10, 1)
-    with pytest.raises(ValueError, match="no room"):
+    with pytest.raises(ValueError, match="is full"):
         index.maybe_append(20, 2)
     index.maybe_append(20, 2, use_last_slot=True)
     assert index.entries() == [(10, 1), (20, 2)]

@@ -62,7 +62,7 @@ def test_truncation_agrees_with_kafka(tmp_path: Path, case: dict[str, Any]) -> N
     if case["side"] == "end":
         epochs.truncate_from_end(case["offset"])
     else:
-        epochs.cut_start(case["offset"])
+        epochs.truncate_from_start(case["offset"])
     assert listed(epochs) == case["entries"]
 
 
@@ -76,6 +76,6 @@ def test_loaded_epochs_are_those_stored(tmp_path: Path) -> None:
 
 def test_cut_start_tells_whether_anything_changed(tmp_path: Path) -> None:
     epochs = epochs_at(tmp_path, (0, 0), (3, 100))
-    assert not epochs.cut_start(0)
-    assert epochs.cut_start(50)
-    assert not epochs.cut_start(50)
+    assert not epochs.truncate_from_start(0)
+    assert epochs.truncate_from_start(50)
+    assert not epochs.truncate_from_start(50)

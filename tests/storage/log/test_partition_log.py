@@ -18,8 +18,9 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.fs.file_cache import SegmentSpan
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
-from ottla.storage.log.partition_log import SPAN_FROM_BYTES, PartitionLog
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
+from ottla.storage.log.reader import SPAN_FROM_BYTES
 from ottla.storage.log.recovery import LoadPoint
 from ottla.testing.clock import ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem

@@ -7,9 +7,9 @@ from pathlib import Path
 from ottla.config.log_config import LogConfig
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.fs.rename_lock import DirectoryNames
+from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.pending_flush import Unsynced
+from ottla.storage.log.pending_flush import PendingFlush
 from tests.storage.harness import make_batch, make_host, open_log
 
 
@@ -29,31 +29,31 @@ class ToldFileSystem(LocalFileSystem):
         self.synced.append(path)
 
 
-def flush(unsynced: Unsynced, directory: str) -> list[str]:
+def flush(unsynced: PendingFlush, directory: str) -> list[str]:
     files = ToldFileSystem()
     work = FlushWork(files, 0, [])
-    unsynced.hand_over(work, directory, DirectoryNames(), LeaderEpochs(files, f"{directory}/leader-epoch-checkpoint"))
+    unsynced.drain_into(work, directory, RenameLock(), LeaderEpochs(files, f"{directory}/leader-epoch-checkpoint"))
     work.run()
     return files.synced
 
 
 def test_nothing_is_owed_at_first(tmp_path: Path) -> None:
-    unsynced = Unsynced()
+    unsynced = PendingFlush()
     assert not unsynced
     assert flush(unsynced, str(tmp_path)) == []
 
 
 def test_what_was_made_is_synced_once_and_each_directory_once(tmp_path: Path) -> None:
-    unsynced = Unsynced()
-    unsynced.add_made((), ["/data/t-0", "/data"])
-    unsynced.add_made(["/data/t-0/partition.metadata"], ["/data/t-0", "/data"])
+    unsynced = PendingFlush()
+    unsynced.add_created((), ["/data/t-0", "/data"])
+    unsynced.add_created(["/data/t-0/partition.metadata"], ["/data/t-0", "/data"])
     assert flush(unsynced, str(tmp_path)) == ["/data/t-0/partition.metadata", "/data/t-0", "/data"]
     assert flush(unsynced, str(tmp_path)) == []
 
 
 def test_names_follow_the_log_into_another_directory(tmp_path: Path) -> None:
-    unsynced = Unsynced()
-    unsynced.add_made(["/data/t-0/partition.metadata"], ["/data/t-0", "/data", "/data/t-01"])
+    unsynced = PendingFlush()
+    unsynced.add_created(["/data/t-0/partition.metadata"], ["/data/t-0", "/data", "/data/t-01"])
     unsynced.add_indexes(["/data/t-0/00000000000000000000.index"])
     unsynced.move("/data/t-0", "/other/t-0")
     assert unsynced
@@ -68,8 +68,8 @@ def test_names_follow_the_log_into_another_directory(tmp_path: Path) -> None:
 
 
 def test_epochs_are_written_where_they_were_not_and_where_they_were_in_memory_only(tmp_path: Path) -> None:
-    for note in (lambda unsynced: setattr(unsynced, "has_epoch", True), Unsynced.note_written_epoch):
-        unsynced = Unsynced()
+    for note in (lambda unsynced: setattr(unsynced, "has_epoch", True), PendingFlush.note_written_epoch):
+        unsynced = PendingFlush()
         note(unsynced)
         assert unsynced
         flush(unsynced, str(tmp_path))
@@ -82,7 +82,7 @@ def test_a_segment_that_is_gone_is_owed_no_more(tmp_path: Path) -> None:
     log.append(make_batch(2), leader_epoch=0)
     old = log.active
     log.roll()
-    assert log.unsynced.rolled == [old]
-    log.unsynced.forget(old)
-    log.unsynced.forget(old)
-    assert log.unsynced.rolled == []
+    assert log.pending_flush.rolled == [old]
+    log.pending_flush.forget(old)
+    log.pending_flush.forget(old)
+    assert log.pending_flush.rolled == []

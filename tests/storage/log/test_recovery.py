@@ -108,8 +108,8 @@ def test_a_batch_whose_offset_went_back_is_cut_off(
     set_base_offset(tmp_path / f"{0:020d}.log", number, 0)
     log = open_log(tmp_path, config, point=UNCLEAN)
     assert log.log_end_offset == number
-    assert log.cut_bytes > 0
-    assert "begins at 0, and" in caplog.text
+    assert log.truncated_bytes > 0
+    assert "has base offset 0 (expected" in caplog.text
     log.append(make_batch(), 0)
     assert log.log_end_offset == number + 1
 
@@ -119,7 +119,7 @@ def test_a_batch_that_was_known_to_be_on_the_disk_is_kept_as_kafka_does(tmp_path
     write_log(tmp_path, config, 7)
     set_base_offset(tmp_path / f"{0:020d}.log", 3, 0)
     log = open_log(tmp_path, config, point=UNCLEAN._replace(recovery_point=7))
-    assert (log.log_end_offset, log.cut_bytes) == (7, 0)
+    assert (log.log_end_offset, log.truncated_bytes) == (7, 0)
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "unclean"])
@@ -135,7 +135,7 @@ def test_a_log_that_lost_what_was_on_the_disk_says_so(
     max(tmp_path.glob("*.log")).unlink()
     end = open_log(tmp_path, config, point=point).log_end_offset
     assert end < 6
-    assert f"t-0 ends at {end}, and records up to 6 were on disk" in caplog.text
+    assert f"t-0 ends at offset {end}, below its recovery point 6" in caplog.text
 
 
 def test_a_batch_that_reaches_into_the_next_segment_is_cut_off(tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ def test_a_damaged_segment_does_not_take_the_place_of_good_ones(tmp_path: Path, 
     )
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
 
-    with pytest.raises(KafkaStorageError, match=r"log\.swap is damaged at byte"):
+    with pytest.raises(KafkaStorageError, match=r"log\.swap is corrupt at byte"):
         open_log(tmp_path)
 
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == before

@@ -34,7 +34,7 @@ def append_case(segment: Segment, case: dict[str, Any]) -> None:
             piece = data[: batch.size_in_bytes]
             data = data[batch.size_in_bytes :]
             if "error" in step:
-                with pytest.raises(ValueError, match=r"no room|too far"):
+                with pytest.raises(ValueError, match=r"is full|too far"):
                     segment.append(piece, batch.last_offset, batch.max_timestamp)
             else:
                 segment.append(piece, batch.last_offset, batch.max_timestamp)
@@ -178,5 +178,5 @@ def test_read_of_a_file_that_is_no_log_is_a_storage_error(tmp_path: Path) -> Non
     append_batches(segment, 3)
     FILES.write(segment.file.path, bytes(segment.size_bytes))
     segment.forget_tail()
-    with pytest.raises(KafkaStorageError, match="no batch begins"):
+    with pytest.raises(KafkaStorageError, match="invalid batch"):
         segment.read(1, ReadLimit(1000, 3, at_least_one_batch=True))

@@ -7,7 +7,7 @@ from pathlib import Path
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import SegmentList
+from ottla.storage.log.segment_list import SegmentList
 from tests.storage.harness import make_batch, open_log
 
 

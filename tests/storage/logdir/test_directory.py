@@ -59,7 +59,7 @@ def test_damaged_meta_properties_are_refused_by_name(text: str, why: str) -> Non
 
 def test_second_broker_on_a_directory_is_told_so(tmp_path: Path) -> None:
     first = open_directory(tmp_path)
-    with pytest.raises(DirectoryError, match=r"in use by another broker .* take another directory \(--data DIR"):
+    with pytest.raises(DirectoryError, match=r"in use by another broker .* choose another directory \(--data DIR"):
         open_directory(tmp_path)
     first.release()
     open_directory(tmp_path).release()

@@ -94,7 +94,7 @@ def test_a_log_that_has_no_directory_yet_takes_records_and_is_empty_before(bench
     bench.create()
     assert bench.manager.contains(LAST)
     assert bench.manager.size_bytes(LAST) == 0
-    assert LAST in bench.manager.describe_directories()[0].partitions
+    assert LAST in bench.manager.directory_admin.describe_directories()[0].partitions
     assert bench.manager.offsets(LAST) == LogOffsets(0, 0, 0, 0)
 
     batch = make_batch(3)
@@ -151,7 +151,7 @@ def test_a_stop_before_their_turn_leaves_the_others_to_the_next_start(bench: Ben
     bench.manager.close()
 
     again = start_manager(bench.directory)
-    assert all(place.is_clean for place in again.places.values())
+    assert all(place.is_clean for place in again.loader.registry.by_partition.values())
     for number in range(MANY):
         again.create(partition(number), TOPIC_ID, LogConfig())
     assert again.offsets(LAST) == LogOffsets(0, 0, 0, 0)

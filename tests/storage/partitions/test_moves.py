@@ -21,7 +21,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.partitions.future_log import WHOLE_MARK
+from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.partitions.moves import RATE
 from tests.storage.harness import TOPIC_ID, TP, Kept, make_batch, start_manager, take_bytes
 
@@ -44,14 +44,14 @@ class TwoDirectories:
         self.settings = BrokerConfig.from_properties(properties)
         if rate is not None:
             self.set_rate(rate)
-        self.manager.move_to_directory(TP, str(self.here))
+        self.manager.directory_admin.move_to_directory(TP, str(self.here))
         self.manager.create(TP, TOPIC_ID, log_config(**(log or {})))
 
     def set_rate(self, bytes_per_second: int) -> None:
-        self.manager.configure_housekeeping(self.settings.with_changes({RATE: str(bytes_per_second)}))
+        self.manager.configure_maintenance(self.settings.with_changes({RATE: str(bytes_per_second)}))
 
     def cordon(self, paths: str) -> None:
-        self.manager.configure_housekeeping(self.settings.with_changes({"cordoned.log.dirs": paths}))
+        self.manager.configure_maintenance(self.settings.with_changes({"cordoned.log.dirs": paths}))
 
     def append(self, count: int = 1, **batch: Any) -> list[Ticket]:
         return [
@@ -60,7 +60,7 @@ class TwoDirectories:
         ]
 
     def move(self, to: Path | None = None) -> None:
-        self.manager.move_to_directory(TP, str(to or self.there))
+        self.manager.directory_admin.move_to_directory(TP, str(to or self.there))
 
     def run(self, seconds: float = 1) -> None:
         for _ in range(int(seconds * 10)):
@@ -82,7 +82,7 @@ class TwoDirectories:
     def futures(self) -> list[tuple[str, int]]:
         return [
             (Path(facts.path).name, future.offset_lag)
-            for facts in self.manager.describe_directories()
+            for facts in self.manager.directory_admin.describe_directories()
             for future in facts.futures
         ]
 
@@ -117,8 +117,8 @@ def test_a_cordoned_directory_takes_no_new_logs(tmp_path: Path) -> None:
     assert both.names() == (["t-0", "t-1"], [])
     for partition in (TP, TopicPartition("later", 0)):
         with pytest.raises(InvalidReplicaAssignment):
-            both.manager.move_to_directory(partition, str(both.there))
-    assert [facts.is_cordoned for facts in both.manager.describe_directories()] == [False, True]
+            both.manager.directory_admin.move_to_directory(partition, str(both.there))
+    assert [facts.is_cordoned for facts in both.manager.directory_admin.describe_directories()] == [False, True]
     both.cordon("")
     both.manager.create(third, TOPIC_ID, log_config())
     assert both.names() == (["t-0", "t-1"], ["t-2"])
@@ -215,7 +215,7 @@ def test_a_topic_that_took_the_name_keeps_its_directory(tmp_path: Path) -> None:
             if path == str(both.here / f"t-0.{TOPIC_ID.hex()}-delete") and not recreated:
                 recreated.append(True)
                 both.manager.delete(TP)
-                both.manager.move_to_directory(TP, str(both.here))
+                both.manager.directory_admin.move_to_directory(TP, str(both.here))
                 both.manager.create(TP, TopicId(bytes(15) + b"\x09"), log_config())
                 super().remove_tree(path)  # its time may have come
 
@@ -242,13 +242,13 @@ def test_places_that_are_none_are_refused(tmp_path: Path) -> None:
     both.manager.create(long, TOPIC_ID, LogConfig())
     elsewhere = both.here if both.manager.directory_of(long).path == str(both.there) else both.there
     with pytest.raises(InvalidTopicException):
-        both.manager.move_to_directory(long, str(elsewhere))
+        both.manager.directory_admin.move_to_directory(long, str(elsewhere))
 
 
 def test_a_partition_that_is_not_there_yet_is_made_where_it_was_wanted(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path)
     later = TopicPartition("later", 3)
-    both.manager.move_to_directory(later, str(both.here))  # which has more already
+    both.manager.directory_admin.move_to_directory(later, str(both.here))  # which has more already
     both.manager.create(later, TOPIC_ID, LogConfig())
     assert both.manager.directory_of(later).path == str(both.here)
 
@@ -305,7 +305,7 @@ def test_a_full_disk_leaves_the_log_where_it_is(tmp_path: Path, caplog: pytest.L
     both.append()
     assert both.names() == (["t-0"], ["delete"])
     assert both.manager.offsets(TP).log_end_offset == 31
-    assert "t-0 does not move" in caplog.text
+    assert "cannot move t-0" in caplog.text
 
 
 def test_a_copy_that_cannot_be_synced_ends_the_writing_and_the_original_stays(tmp_path: Path) -> None:
@@ -428,7 +428,7 @@ def test_a_whole_copy_that_is_alone_is_the_log(tmp_path: Path) -> None:
     again = crash(both)
     assert again.names() == (["delete"], ["t-0"])
     assert again.read() == expected
-    assert not (both.there / "t-0" / WHOLE_MARK).exists()
+    assert not (both.there / "t-0" / COMPLETE_MARKER).exists()
 
 
 def test_a_copy_whose_original_is_on_another_disk_is_left_alone(tmp_path: Path) -> None:

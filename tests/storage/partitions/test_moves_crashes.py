@@ -31,7 +31,9 @@ class Moving(Workload):
 
     def _step(self, step: int) -> None:
         if self.dice.random() < 0.1:
-            self.manager.move_to_directory(self.dice.choice(list(CONFIGS)), self.dice.choice(DIRECTORIES))
+            self.manager.directory_admin.move_to_directory(
+                self.dice.choice(list(CONFIGS)), self.dice.choice(DIRECTORIES)
+            )
         if self.dice.random() < 0.3 and self.offload.work:
             self.offload.run_work()
         super()._step(step)
@@ -77,7 +79,7 @@ def crash(seed: int, cut_at: int, *, is_power_cut: bool) -> None:
 
 def go_on(manager: LogManager, clock: ManualClock, offload: ManualOffload) -> None:
     timers = Timers()
-    manager.start_housekeeping(timers, BrokerConfig.from_properties(crashes.PROPERTIES))
+    manager.start_maintenance(timers, BrokerConfig.from_properties(crashes.PROPERTIES))
     for _ in range(10):
         offload.run_all()
         clock.advance(0.1)

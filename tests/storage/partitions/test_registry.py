@@ -12,14 +12,14 @@ from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicO
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import DELETE_SUFFIX
-from ottla.storage.partitions.registry import Places
+from ottla.storage.partitions.registry import PartitionRegistry
 
 TOPIC_ID = TopicId(bytes(range(16)))
 
 
-def open_places(tmp_path: Path, **settings: str) -> Places:
+def open_places(tmp_path: Path, **settings: str) -> PartitionRegistry:
     paths = ",".join(str(tmp_path / name) for name in ("one", "two"))
-    places = Places(BrokerConfig.from_properties({"log.dirs": paths, **settings}), LocalFileSystem())
+    places = PartitionRegistry(BrokerConfig.from_properties({"log.dirs": paths, **settings}), LocalFileSystem())
     places.open()
     places.find()
     assert places.begin() == []
@@ -30,11 +30,11 @@ def partition(number: int) -> TopicPartition:
     return TopicPartition("topic", number)
 
 
-def make(places: Places, number: int) -> str:
+def make(places: PartitionRegistry, number: int) -> str:
     """Make a partition and return the name of its directory's place."""
     places.add_new(partition(number), TOPIC_ID, LogConfig())
-    places.make(partition(number))
-    return Path(places.place(partition(number)).directory.path).name
+    places.ensure_created(partition(number))
+    return Path(places.location(partition(number)).directory.path).name
 
 
 def test_a_partition_is_made_where_it_was_wanted_else_where_the_fewest_are(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ def test_a_directory_that_is_not_ours_is_said_so(tmp_path: Path) -> None:
 def test_a_directory_for_metadata_alone_gets_no_partitions(tmp_path: Path) -> None:
     places = open_places(tmp_path, **{"metadata.log.dir": str(tmp_path / "meta")})
 
-    assert [Path(one.path).name for one in places.every_directory] == ["one", "two", "meta"]
+    assert [Path(one.path).name for one in places.all_directories] == ["one", "two", "meta"]
     assert {make(places, number) for number in range(6)} == {"one", "two"}
 
 
@@ -74,11 +74,11 @@ def test_what_is_moved_away_is_unknown_and_another_may_come_in_its_place(tmp_pat
     places = open_places(tmp_path)
     make(places, 0)
 
-    gone = Path(places.move_away(partition(0), DELETE_SUFFIX))
+    gone = Path(places.remove_and_rename(partition(0), DELETE_SUFFIX))
 
     assert gone.exists()
     assert gone.name.endswith(DELETE_SUFFIX)
     assert partition(0) not in places.by_partition
     with pytest.raises(UnknownTopicOrPartition):
-        places.place(partition(0))
+        places.location(partition(0))
     assert make(places, 0) == "one"

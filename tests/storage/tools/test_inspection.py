@@ -68,7 +68,7 @@ def test_flipped_bit_is_found_and_cut_off(tmp_path: Path) -> None:
     first, *behind = [one for one in verify_partition(FILES, str(directory)) if one.loses_bytes]
     assert first.path == str(path)
     assert [(one.path, one.problem) for one in behind] == [
-        (str(later), "stands behind what is damaged") for later in sorted(directory.glob("*.log"))[1:]
+        (str(later), "follows a corrupt segment") for later in sorted(directory.glob("*.log"))[1:]
     ]
     assert repair_partition(FILES, str(directory)) == sum(one.loses_bytes for one in (first, *behind))
     assert problems(directory) == []
@@ -160,7 +160,7 @@ def write_jafka_log(directory: Path) -> Path:
     config = LogConfig(ottla_format="jafka")
     manager.create(TP, TOPIC_ID, config)
     for offset in range(6):
-        manager.jafka.of_topic(TP).append(build_set([bytes(90)]), 1, offset + 1)
+        manager.formats.jafka.of_topic(TP).append(build_set([bytes(90)]), 1, offset + 1)
     manager.close()
     return directory / "t-0"
 

@@ -20,19 +20,19 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TopicPartition
-from ottla.storage.background_tasks import Background
+from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
-from ottla.storage.fs.delayed_delete import Trash
-from ottla.storage.log.context import LogHost
+from ottla.storage.fs.delayed_delete import DeletionQueue
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import SWAP_SUFFIX, Segment
-from ottla.storage.log.swap import announce_swap, complete_swap, put_originals_aside, withdraw
+from ottla.storage.log.swap import abort_swap, commit_swap, complete_swap, mark_originals_deleted
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
 
-PIECE_BYTES: Final = 4 << 20
+CHUNK_BYTES: Final = 4 << 20
 """Bytes read before the thread is released for other work."""
 _NEVER_MS: Final = 2**63 - 1
 _RATE: Final = "log.cleaner.io.max.bytes.per.second"
@@ -82,12 +82,12 @@ class Cleaner:
         "_background",
         "_bytes_per_second",
         "_clean_offsets",
+        "_context",
+        "_deletions",
         "_horizons",
-        "_host",
         "_logs",
         "_memory_bytes",
         "_timers",
-        "_trash",
         "_uncleanable",
         "is_running",
     )
@@ -95,17 +95,17 @@ class Cleaner:
     def __init__(
         self,
         logs: CompactedLogs,
-        host: LogHost,
-        background: Background,
-        trash: Trash,
+        context: LogContext,
+        background: BackgroundTasks,
+        deletions: DeletionQueue,
         timers: Timers,
         clean_offsets: dict[TopicPartition, int],
     ) -> None:
         """`clean_offsets` holds each log's first dirty offset."""
         self._logs = logs
-        self._host = host
+        self._context = context
         self._background = background
-        self._trash = trash
+        self._deletions = deletions
         self._timers = timers
         self._clean_offsets = clean_offsets
         self._horizons: dict[TopicPartition, int] = {}
@@ -147,7 +147,7 @@ class Cleaner:
 
     def assess(self, log: PartitionLog) -> Candidate | None:
         """Compute a log's dirty ratio. Returns None if no segment is cleanable."""
-        now_ms = self._host.clock.wall_ms()
+        now_ms = self._context.clock.wall_ms()
         cleanable = list(_cleanable(log, now_ms))
         if not cleanable:
             return None
@@ -168,13 +168,13 @@ class Cleaner:
         log = candidate.log
         try:
             compaction = Compaction(
-                log, self._host.filesystem, candidate.plan, self._memory_bytes, self._host.clock.wall_ms()
+                log, self._context.filesystem, candidate.plan, self._memory_bytes, self._context.clock.wall_ms()
             )
         except OSError as error:
             self._mark_uncleanable(log.partition, error)
             return
         self.is_running = log.is_compacting = True
-        self._continue(_Pass(log, compaction, self._host.clock.monotonic()))
+        self._continue(_Pass(log, compaction, self._context.clock.monotonic()))
 
     def _continue(self, current: _Pass) -> None:
         self._background.submit(partial(_work, current), partial(self._on_work_done, current))
@@ -200,7 +200,7 @@ class Cleaner:
         """Continue when the I/O throttle allows."""
         done_bytes = current.compaction.bytes_read + current.compaction.bytes_written
         deadline = current.began + done_bytes / self._bytes_per_second
-        if deadline <= self._host.clock.monotonic():
+        if deadline <= self._context.clock.monotonic():
             self._continue(current)
         else:
             self._timers.call_at(deadline, partial(self._resume, current))
@@ -214,8 +214,8 @@ class Cleaner:
     # ---- the swap
 
     def _commit(self, current: _Pass, group: CleanedGroup) -> None:
-        work = partial(announce_swap, self._host.filesystem, current.log.directory, group.segment.base_offset)
-        self._background.submit(partial(current.log.names.change, work), partial(self._swap, current, group))
+        work = partial(commit_swap, self._context.filesystem, current.log.directory, group.segment.base_offset)
+        self._background.submit(partial(current.log.rename_lock.run, work), partial(self._swap, current, group))
 
     def _swap(self, current: _Pass, group: CleanedGroup, error: BaseException | None) -> None:
         """Publish the new segment to readers. Its file stays leased during the renames."""
@@ -224,29 +224,29 @@ class Cleaner:
             return
         log, new = current.log, group.segment
         originals = [segment for segment in log.segments if segment.base_offset in set(group.replaced)]
-        new.take_names(SWAP_SUFFIX)
-        new.file.move_to(self._host.open_files)
+        new.set_suffix(SWAP_SUFFIX)
+        new.file.move_to(self._context.open_files)
         new.file.lease()
         log.replace_segments(originals, [new])
         renamed: list[str] = []
         work = partial(self._rename, log.directory, group, renamed)
-        self._background.submit(partial(log.names.change, work), partial(self._on_swapped, current, group, renamed))
+        self._background.submit(partial(log.rename_lock.run, work), partial(self._on_swapped, current, group, renamed))
 
     def _rename(self, directory: str, group: CleanedGroup, renamed: list[str]) -> None:
         base_offset = group.segment.base_offset
-        renamed += put_originals_aside(self._host.filesystem, directory, group.replaced, base_offset)
-        complete_swap(self._host.filesystem, directory, base_offset)
+        renamed += mark_originals_deleted(self._context.filesystem, directory, group.replaced, base_offset)
+        complete_swap(self._context.filesystem, directory, base_offset)
 
     def _on_swapped(self, current: _Pass, group: CleanedGroup, renamed: list[str], error: BaseException | None) -> None:
         current.group = None
-        self._trash.add(renamed, current.log.config.file_delete_delay_ms)
+        self._deletions.add(renamed, current.log.config.file_delete_delay_ms)
         group.segment.file.release()
         if error is not None:
             if self._logs.find_opened(current.partition) is current.log:
                 current.log.fail(_storage_error(current.partition, error))
             self._end(current, error)
             return
-        group.segment.take_names()
+        group.segment.set_suffix()
         group.segment.unload_indexes()
         self._on_work_done(current, None)
 
@@ -262,7 +262,7 @@ class Cleaner:
         if error is not None and self._logs.find_opened(current.partition) is log:
             self._mark_uncleanable(current.partition, error)
         leftover = [segment.base_offset for segment in log.segments]
-        work = partial(withdraw, self._host.filesystem, log.directory, leftover)
+        work = partial(abort_swap, self._context.filesystem, log.directory, leftover)
         self._background.submit(work, self._set_idle)
 
     def _on_cleaned(self, current: _Pass) -> None:
@@ -275,7 +275,7 @@ class Cleaner:
             compaction.cleaned_up_to,
             current.size_before,
             current.log.size_bytes,
-            self._host.clock.monotonic() - current.began,
+            self._context.clock.monotonic() - current.began,
         )
         directory = self._logs.directory_of(partition)
         offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
@@ -306,7 +306,7 @@ class Cleaner:
 
 def _work(current: _Pass) -> None:
     """On a thread, run steps until a chunk is read, a group is ready or the pass ends."""
-    until = current.compaction.bytes_read + PIECE_BYTES
+    until = current.compaction.bytes_read + CHUNK_BYTES
     while current.compaction.bytes_read < until:
         try:
             current.group = next(current.steps)

@@ -28,10 +28,10 @@ from typing import Final, NamedTuple, Protocol
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
-from ottla.storage.background_tasks import Background
-from ottla.storage.fs.delayed_delete import Trash
+from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import (
     DELETED_SUFFIX,
@@ -117,7 +117,7 @@ def _count_deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> in
     return len(segments)
 
 
-class SweptLog(NamedTuple):
+class RetentionTarget(NamedTuple):
     """A log to check for retention. `log` is None if it is not open."""
 
     partition: TopicPartition
@@ -127,10 +127,10 @@ class SweptLog(NamedTuple):
     log: PartitionLog | None
 
 
-class SweptLogs(Protocol):
+class RetentionTargets(Protocol):
     """Gives retention access to the logs."""
 
-    def swept_logs(self) -> list[SweptLog]: ...
+    def retention_targets(self) -> list[RetentionTarget]: ...
 
     def find_opened(self, partition: TopicPartition) -> PartitionLog | None:
         """Return the log if it is open."""
@@ -142,31 +142,33 @@ class SweptLogs(Protocol):
 class _Scan(NamedTuple):
     """The segments found on disk, oldest first, with their base offsets."""
 
-    target: SweptLog
+    target: RetentionTarget
     bases: list[int]
     infos: list[SegmentInfo]
 
 
-class Sweeper:
+class RetentionManager:
     """Applies retention to all logs, one pass at a time. Called on the event loop."""
 
-    __slots__ = ("_background", "_host", "_logs", "_queue", "_trash", "_warned", "is_running")
+    __slots__ = ("_background", "_context", "_deletions", "_logs", "_queue", "_warned", "is_running")
 
-    def __init__(self, logs: SweptLogs, host: LogHost, background: Background, trash: Trash) -> None:
+    def __init__(
+        self, logs: RetentionTargets, context: LogContext, background: BackgroundTasks, deletions: DeletionQueue
+    ) -> None:
         self._logs = logs
-        self._host = host
+        self._context = context
         self._background = background
-        self._trash = trash
-        self._queue: deque[SweptLog] = deque()
+        self._deletions = deletions
+        self._queue: deque[RetentionTarget] = deque()
         self._warned: set[str] = set()
         """Segments whose future timestamps were already logged."""
         self.is_running = False
 
-    def sweep(self) -> None:
+    def apply_retention(self) -> None:
         """Start a retention pass, unless one is running."""
         if self.is_running:
             return
-        self._queue.extend(target for target in self._logs.swept_logs() if _may_expire(target))
+        self._queue.extend(target for target in self._logs.retention_targets() if _may_expire(target))
         self._next()
 
     def _next(self) -> None:
@@ -178,15 +180,15 @@ class Sweeper:
         scans: list[_Scan] = []
         self._background.submit(partial(self._scan, batch, scans), partial(self._apply_all, scans))
 
-    def _scan(self, batch: Iterable[SweptLog], scans: list[_Scan]) -> None:
+    def _scan(self, batch: Iterable[RetentionTarget], scans: list[_Scan]) -> None:
         """Scan directories on a thread, skipping logs that were deleted or have no segment yet."""
         for target in batch:
             try:
-                scans.append(scan_segments(self._host.filesystem, target))
+                scans.append(scan_segments(self._context.filesystem, target))
             except FileNotFoundError:
                 continue
             except OSError as error:
-                if self._host.filesystem.exists(target.directory):
+                if self._context.filesystem.exists(target.directory):
                     _log.warning("retention cannot scan %s: %s", target.directory, error)
 
     def _apply_all(self, scans: Sequence[_Scan], error: BaseException | None) -> None:
@@ -211,7 +213,7 @@ class Sweeper:
         if is_recreated or log.is_compacting or log.failure is not None:
             return
         known = dict(zip(scan.bases, scan.infos, strict=True))
-        now_ms = self._host.clock.wall_ms()
+        now_ms = self._context.clock.wall_ms()
         infos = [_merge(segment, known.get(segment.base_offset), now_ms) for segment in log.segments]
         self._warn_of_future(log, infos)
         expired = find_expired(
@@ -224,15 +226,15 @@ class Sweeper:
         if expired.segments:
             self._remove(log, expired)
 
-    def _decide(self, target: SweptLog, infos: Sequence[SegmentInfo], end: int) -> Expired:
-        now_ms = self._host.clock.wall_ms()
+    def _decide(self, target: RetentionTarget, infos: Sequence[SegmentInfo], end: int) -> Expired:
+        now_ms = self._context.clock.wall_ms()
         start = target.log_start_offset
         return find_expired(infos, target.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
 
     def _warn_of_future(self, log: PartitionLog, infos: Sequence[SegmentInfo]) -> None:
         """Warn once per segment about timestamps in the future."""
         for segment, info in zip(log.segments, infos, strict=True):
-            if is_timestamp_in_future(info, self._host.clock.wall_ms()) and segment.path not in self._warned:
+            if is_timestamp_in_future(info, self._context.clock.wall_ms()) and segment.path not in self._warned:
                 self._warned.add(segment.path)
                 _log.warning(
                     "%s%s has records from the future (%d ms); retention uses the file's modification time",
@@ -262,10 +264,10 @@ class Sweeper:
         def done(error: BaseException | None) -> None:
             if error is not None:
                 _log.warning("files of deleted segments cannot be renamed: %s", error)
-            self._trash.add(renamed, log.config.file_delete_delay_ms)
+            self._deletions.add(renamed, log.config.file_delete_delay_ms)
 
-        work = partial(mark_deleted, self._host.filesystem, paths, renamed)
-        self._background.submit(partial(log.names.change, work), done)
+        work = partial(mark_deleted, self._context.filesystem, paths, renamed)
+        self._background.submit(partial(log.rename_lock.run, work), done)
 
 
 def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str]) -> None:
@@ -278,7 +280,7 @@ def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str
         renamed.append(path + DELETED_SUFFIX)
 
 
-def scan_segments(filesystem: FileSystem, target: SweptLog) -> _Scan:
+def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> _Scan:
     """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment."""
     names = filesystem.list(target.directory)
     stems = (name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX))
@@ -312,7 +314,7 @@ def _newest_timestamp(filesystem: FileSystem, path: str) -> int:
     return timestamp_ms
 
 
-def _may_expire(target: SweptLog) -> bool:
+def _may_expire(target: RetentionTarget) -> bool:
     log, config = target.log, target.config
     if log is not None and log.log_start_offset > log.segments[0].base_offset:
         return True

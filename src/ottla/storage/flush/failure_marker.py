@@ -31,7 +31,7 @@ def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: in
         _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
 
 
-def write_anew(filesystem: FileSystem, directory: str, log_paths: Sequence[tuple[int, str]]) -> None:
+def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequence[tuple[int, str]]) -> None:
     """Rewrite the segments affected by a failed flush and remove the marker.
 
     `log_paths` holds base offsets and paths in order. Raises `OSError`, in which case the marker stays.

@@ -21,11 +21,11 @@ from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors, is_out_of_space
-from ottla.storage.fs.rename_lock import DirectoryNames
+from ottla.storage.fs.rename_lock import RenameLock
 
 _log = logging.getLogger(__name__)
 
-MOST_AT_ONCE: Final = 64
+MAX_CONCURRENT_FLUSHES: Final = 64
 """Limits concurrent flushes, because each keeps its files open."""
 PAUSE_SECONDS: Final = 0.1
 """The retry delay after running out of file descriptors."""
@@ -61,7 +61,7 @@ class FlushWork:
         self._new_files: list[str] = []
         self._side_files: list[str] = []
         self._directories: list[str] = []
-        self._replacements: list[tuple[DirectoryNames, str, bytes]] = []
+        self._replacements: list[tuple[RenameLock, str, bytes]] = []
         self._last: Callable[[], None] | None = None
         self._last_file: SegmentFile | None = None
         try:
@@ -74,15 +74,15 @@ class FlushWork:
     @property
     def only_file(self) -> File | None:
         """The file to sync if that is the only work, otherwise None."""
-        has_more = self.uses_names or self._side_files or self._replacements or self._last is not None
+        has_more = self.uses_paths or self._side_files or self._replacements or self._last is not None
         return None if has_more or len(self._files) != 1 else self._files[0][1]
 
     @property
-    def uses_names(self) -> bool:
+    def uses_paths(self) -> bool:
         """True if files or directories are opened by path, so they must not be renamed meanwhile."""
         return bool(self._new_files or self._directories)
 
-    def add_names(self, files: Sequence[str], directories: Sequence[str]) -> None:
+    def add_paths(self, files: Sequence[str], directories: Sequence[str]) -> None:
         """Sync these closed files, and then these directories."""
         self._new_files += files
         self._directories += directories
@@ -91,9 +91,9 @@ class FlushWork:
         """Sync these files if they still exist."""
         self._side_files += files
 
-    def add_replacement(self, names: DirectoryNames, path: str, data: bytes) -> None:
+    def add_replacement(self, lock: RenameLock, path: str, data: bytes) -> None:
         """Replace a small file first. On a full disk the old one stays; see `lacks_replacement`."""
-        self._replacements.append((names, path, data))
+        self._replacements.append((lock, path, data))
 
     def add_last(self, work: Callable[[], None], uses: SegmentFile | None = None) -> None:
         """Run `work` after all syncs. Its exception fails the flush.
@@ -108,9 +108,9 @@ class FlushWork:
 
         Directories in `synced` are skipped, and newly synced ones are added.
         """
-        for names, path, data in self._replacements:
+        for lock, path, data in self._replacements:
             try:
-                names.change(partial(self._filesystem.replace, path, data))
+                lock.run(partial(self._filesystem.replace, path, data))
             except OSError as error:
                 if not is_out_of_space(error):
                     raise
@@ -159,9 +159,9 @@ class Flushable(Protocol):
         """Handle a flush that could not start."""
 
 
-def flushes_at_once(descriptor_limit: int) -> int:
+def flush_concurrency(descriptor_limit: int) -> int:
     """Return the number of concurrent flushes that a file descriptor limit allows."""
-    return max(1, min(MOST_AT_ONCE, descriptor_limit // 8))
+    return max(1, min(MAX_CONCURRENT_FLUSHES, descriptor_limit // 8))
 
 
 def _pause() -> None:
@@ -175,7 +175,7 @@ class Flusher:
         "_begun",
         "_is_beginning",
         "_lacks_descriptors",
-        "_most_at_once",
+        "_max_concurrent",
         "_offload",
         "_pause",
         "_queue",
@@ -185,7 +185,7 @@ class Flusher:
     )
 
     def __init__(
-        self, offload: Offload, pause: Callable[[], None] = _pause, *, most_at_once: int = MOST_AT_ONCE
+        self, offload: Offload, pause: Callable[[], None] = _pause, *, max_concurrent: int = MAX_CONCURRENT_FLUSHES
     ) -> None:
         """`pause` runs on a thread while flushes wait for file descriptors.
 
@@ -193,7 +193,7 @@ class Flusher:
         all wait for each other.
         """
         self._offload = offload
-        self._most_at_once = most_at_once
+        self._max_concurrent = max_concurrent
         self._pause = pause
         self._begun = 0
         self._queue: deque[Flushable] = deque()
@@ -237,7 +237,7 @@ class Flusher:
         """Start queued flushes, up to the concurrency limit."""
         self._is_beginning = False
         syncs: list[Sync] = []
-        while self._queue and self._begun < self._most_at_once:
+        while self._queue and self._begun < self._max_concurrent:
             log = self._queue.popleft()
             work = self._begin(log)
             if work is None:

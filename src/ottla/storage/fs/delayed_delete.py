@@ -14,7 +14,7 @@ from ottla.clock import Clock
 from ottla.storage.fs.files import FileSystem
 
 
-class Trash:
+class DeletionQueue:
     """Paths to delete, ordered by their deadline on the monotonic clock."""
 
     __slots__ = ("_clock", "_heap", "_numbers", "on_add")

@@ -192,7 +192,7 @@ class OverlayFile:
 class OverlayFileSystem:
     """A `files.FileSystem` that never modifies the underlying one."""
 
-    __slots__ = ("_below", "_changes", "_clock", "_removed", "_created")
+    __slots__ = ("_below", "_changes", "_clock", "_created", "_removed")
 
     def __init__(self, below: ReadableFiles, clock: Clock) -> None:
         self._below = below

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from threading import Lock
 
 
-class DirectoryNames:
+class RenameLock:
     """Shared between the event loop and the threads that work on one log."""
 
     __slots__ = ("_is_revoked", "_lock")
@@ -20,13 +20,13 @@ class DirectoryNames:
         self._is_revoked = False
         self._lock = Lock()
 
-    def change(self, work: Callable[[], None]) -> None:
+    def run(self, work: Callable[[], None]) -> None:
         """Run `work`, which accesses files by path, unless the lock was revoked."""
         with self._lock:
             if not self._is_revoked:
                 work()
 
-    def give_up(self) -> None:
+    def revoke(self) -> None:
         """Prevent further changes. Waits for one in progress."""
         with self._lock:
             self._is_revoked = True

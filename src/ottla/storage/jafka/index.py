@@ -121,9 +121,9 @@ class Positions:
 
     def begin_at(self, first: Flushed) -> None:
         """Durably make `first` the first entry, keeping the later ones."""
-        self.keep([first, *self.behind(first.position)])
+        self.keep([first, *self.after(first.position)])
 
-    def behind(self, position: int) -> Iterator[Flushed]:
+    def after(self, position: int) -> Iterator[Flushed]:
         """Iterate over the entries after a position."""
         return (self[index] for index in range(bisect_right(self._positions, position), len(self)))
 

@@ -19,7 +19,7 @@ from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.jafka.index import Flushed, Positions
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 
 _log = logging.getLogger(__name__)
 
@@ -42,19 +42,19 @@ class JafkaLogSettings:
 class JafkaLog(ABC):
     """One partition's messages; a `Flushable`. Everything but syncs runs on the event loop."""
 
-    def __init__(self, host: LogHost, directory: str, config: LogConfig, settings: JafkaLogSettings) -> None:
+    def __init__(self, context: LogContext, directory: str, config: LogConfig, settings: JafkaLogSettings) -> None:
         """Open the log in `directory`. Raises `OSError`, or `KafkaStorageError` if a segment is missing."""
         self.config = config
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
-        self.unsynced_names: tuple[Sequence[str], Sequence[str]] | None = None
+        self.unsynced_paths: tuple[Sequence[str], Sequence[str]] | None = None
         """Files and directories of a log that was just created, for its first flush to sync."""
-        self._host = host
+        self._context = context
         self._directory = directory
         self._settings = settings
         self._unflushed_messages = 0
-        self._has_new_names = False
-        self._positions = Positions(host.filesystem, host.open_files, directory)
+        self._is_directory_dirty = False
+        self._positions = Positions(context.filesystem, context.open_files, directory)
         self._segments = self._find_segments()
         self.readable = self._find_end()
         """The end and time of the last flush."""
@@ -68,11 +68,11 @@ class JafkaLog(ABC):
         """Recover the log and return its end. Raises the same errors as `__init__`."""
 
     @abstractmethod
-    def _take_flush(self, reached: Flushed) -> None:
+    def _publish(self, reached: Flushed) -> None:
         """Make flushed data readable."""
 
     def _find_segments(self) -> list[JafkaSegment]:
-        filesystem = self._host.filesystem
+        filesystem = self._context.filesystem
         starts = find_starts(filesystem, self._directory)
         segments = [self._segment(start, filesystem.size(self._path(start))) for start in starts]
         if not segments:
@@ -87,7 +87,7 @@ class JafkaLog(ABC):
                     raise KafkaStorageError(f"{segments[index].path} does not begin where the segment before it ends")
                 for segment in segments[index:]:
                     self._remove(segment)
-                self._sync_names()
+                self._sync_directory()
                 return segments[:index]
         return segments
 
@@ -96,15 +96,15 @@ class JafkaLog(ABC):
 
     def _segment(self, start: int, size: int) -> JafkaSegment:
         path = self._path(start)
-        return JafkaSegment(path, SegmentFile(self._host.open_files, path), start, size)
+        return JafkaSegment(path, SegmentFile(self._context.open_files, path), start, size)
 
     def _make_segment(self, start: int) -> JafkaSegment:
         segment = self._segment(start, 0)
         segment.file.get()
-        self._has_new_names = True
+        self._is_directory_dirty = True
         return segment
 
-    def _cut(self, end: int) -> None:
+    def _truncate(self, end: int) -> None:
         """Truncate the log to a position."""
         while len(self._segments) > 1 and self._segments[-1].start > end:
             self._remove(self._segments.pop())
@@ -112,15 +112,15 @@ class JafkaLog(ABC):
         if last.end > end:
             last.file.get().truncate(end - last.start)
             last.size = end - last.start
-            if self._host.syncs_appends:  # otherwise a crash could mix old and new data
+            if self._context.syncs_appends:  # otherwise a crash could mix old and new data
                 last.file.get().sync()
         self._positions.cut(end)
-        self._sync_names()
+        self._sync_directory()
 
-    def _sync_names(self) -> None:
+    def _sync_directory(self) -> None:
         """Make file creations and deletions durable."""
-        if self._host.syncs_appends:
-            self._host.filesystem.sync_directory(self._directory)
+        if self._context.syncs_appends:
+            self._context.filesystem.sync_directory(self._directory)
 
     # -- appending ------------------------------------------------------------------------------------------------
 
@@ -176,7 +176,7 @@ class JafkaLog(ABC):
             self._segments.append(self._make_segment(self.end))
         except OSError as error:
             _log.warning("%s: cannot roll a new segment: %s", self._directory, error)
-        self._host.schedule_flush(self)
+        self._context.schedule_flush(self)
 
     # -- flushing -------------------------------------------------------------------------------------------------
 
@@ -188,20 +188,20 @@ class JafkaLog(ABC):
     @property
     def has_unflushed(self) -> bool:
         """True if data or directory entries need a sync."""
-        return self._synced_end < self.end or self._has_new_names
+        return self._synced_end < self.end or self._is_directory_dirty
 
     def flush(self) -> None:
         """Make appended data readable, after a sync if the flush policy requires one."""
         if not self.has_unread or self.failure is not None:
             return
-        if self._host.syncs_appends:
-            self._host.schedule_flush(self)
+        if self._context.syncs_appends:
+            self._context.schedule_flush(self)
         else:
             self._unflushed_messages = 0
-            self._take_flush(self._reached())
+            self._publish(self._reached())
 
     def _reached(self) -> Flushed:
-        return Flushed(self.end, self.next_kafka_offset, self._host.clock.wall_ms())
+        return Flushed(self.end, self.next_kafka_offset, self._context.clock.wall_ms())
 
     def begin_flush(self) -> FlushWork:
         """Lease the files needed to flush everything appended so far."""
@@ -209,16 +209,16 @@ class JafkaLog(ABC):
         self._flushing = self._reached()
         files = [segment.file for segment in self._segments if segment.end > self._synced_end]
         work = self._new_work(files)
-        if self._has_new_names:
-            work.add_names((), [self._directory])
-            self._has_new_names = False
-        if self.unsynced_names is not None:
-            work.add_names(*self.unsynced_names)
-            self.unsynced_names = None
+        if self._is_directory_dirty:
+            work.add_paths((), [self._directory])
+            self._is_directory_dirty = False
+        if self.unsynced_paths is not None:
+            work.add_paths(*self.unsynced_paths)
+            self.unsynced_paths = None
         return work
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
-        return FlushWork(self._host.filesystem, self.end, files)
+        return FlushWork(self._context.filesystem, self.end, files)
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
         """Handle the result of a flush."""
@@ -228,7 +228,7 @@ class JafkaLog(ABC):
         elif self.failure is None:
             self._synced_end = work.end_offset
             if self._flushing.position > self.readable.position:
-                self._take_flush(self._flushing)
+                self._publish(self._flushing)
 
     def fail_flush(self, error: BaseException) -> None:
         """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
@@ -266,7 +266,7 @@ class JafkaLog(ABC):
         """
         candidates = [(max(segment.start, self.start), self._age_of(segment)) for segment in self._segments]
         if self._segments[-1].size:
-            candidates.append((self.readable_end, self._host.clock.wall_ms()))
+            candidates.append((self.readable_end, self._context.clock.wall_ms()))
         found = [position for position, age_ms in reversed(candidates) if time_ms is None or age_ms <= time_ms]
         return found[:max_count]
 
@@ -277,14 +277,14 @@ class JafkaLog(ABC):
 
     # -- retention ------------------------------------------------------------------------------------------------
 
-    def sweep(self) -> None:
+    def apply_retention(self) -> None:
         """Delete segments by age and size. Raises `OSError`.
 
         These logs are never compacted, so any non-empty `cleanup.policy` means `delete`.
         """
         if not self.config.cleanup_policy:
             return
-        now_ms = self._host.clock.wall_ms()
+        now_ms = self._context.clock.wall_ms()
         size = self.size_bytes
         while self._segments[0].end <= self.readable_end:
             oldest = self._segments[0]
@@ -292,11 +292,11 @@ class JafkaLog(ABC):
                 return
             if len(self._segments) == 1:
                 self._segments.append(self._make_segment(oldest.end))
-                self._host.schedule_flush(self)
-            self._forget_before(oldest.end)
+                self._context.schedule_flush(self)
+            self._drop_index_before(oldest.end)
             size -= oldest.size
             self._remove(self._segments.pop(0))
-            self._sync_names()
+            self._sync_directory()
 
     def _is_old(self, segment: JafkaSegment, now_ms: int) -> bool:
         return 0 <= self.config.retention_ms < now_ms - self._age_of(segment)
@@ -305,12 +305,12 @@ class JafkaLog(ABC):
         return len(self._segments) > 1 and 0 <= self.config.retention_bytes <= size - segment.size
 
     @abstractmethod
-    def _forget_before(self, position: int) -> None:
+    def _drop_index_before(self, position: int) -> None:
         """Drop index data before `position`. Called before the oldest segment is deleted."""
 
     def _remove(self, segment: JafkaSegment) -> None:
         segment.file.retire()
-        self._host.filesystem.remove(segment.path)
+        self._context.filesystem.remove(segment.path)
 
     # -- closing --------------------------------------------------------------------------------------------------
 

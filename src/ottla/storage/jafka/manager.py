@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
@@ -37,10 +37,11 @@ from ottla.model import (
 )
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
-from ottla.storage.jafka.mirror import JafkaCopy
+from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.log.context import LogHost
-from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.loader import LogLoader
+from ottla.storage.log.context import LogContext
+from ottla.storage.partitions.moves import LogMoves
 
 _log = logging.getLogger(__name__)
 
@@ -48,46 +49,32 @@ RETENTION_BATCH_SIZE: Final = 20
 _NO_EPOCH: Final = EpochEndOffset(NO_LEADER_EPOCH, NO_OFFSET)
 
 
-class Place(Protocol):
-    """What the manager knows of a partition."""
-
-    config: LogConfig
-    is_clean: bool
-
-    @property
-    def directory(self) -> LogDirectory: ...
-
-
-class PlacedLogs(RecordLog, Protocol):
-    """The manager, which has every partition's directory."""
-
-    def jafka_places(self) -> Mapping[TopicPartition, Place]:
-        """The partitions of topics in Jafka's format."""
-
-    def is_moving(self, partition: TopicPartition) -> bool:
-        """True while a log is on its way to another directory."""
-
-    def place(self, partition: TopicPartition) -> Place:
-        """Return what is known of a partition. Raises `UnknownTopicOrPartition`."""
-
-    def make(self, partition: TopicPartition) -> None:
-        """Have the directory of a partition there now. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
-
-    def take_new_names(self, partition: TopicPartition) -> tuple[Sequence[str], Sequence[str]] | None:
-        """Return, once, the files and directories of a new partition that are to be synced before its first record."""
-
-
 class JafkaLogs:
     """The open Jafka logs and mirrors. All methods but `recover` run on the event loop."""
 
-    __slots__ = ("_mirrors", "_host", "_places", "_settings", "_retention_queue", "_topic_logs")
+    __slots__ = (
+        "_context",
+        "_loader",
+        "_manager",
+        "_mirrors",
+        "_moves",
+        "_registry",
+        "_retention_queue",
+        "_settings",
+        "_topic_logs",
+    )
 
-    def __init__(self, places: PlacedLogs, host: LogHost, settings: JafkaLogSettings) -> None:
-        self._places = places
-        self._host = host
+    def __init__(
+        self, manager: RecordLog, loader: LogLoader, moves: LogMoves, context: LogContext, settings: JafkaLogSettings
+    ) -> None:
+        self._manager = manager
+        self._loader = loader
+        self._registry = loader.registry
+        self._moves = moves
+        self._context = context
         self._settings = settings
         self._topic_logs: dict[TopicPartition, JafkaTopicLog] = {}
-        self._mirrors: dict[TopicPartition, JafkaCopy] = {}
+        self._mirrors: dict[TopicPartition, JafkaMirror] = {}
         self._retention_queue: deque[TopicPartition] = deque()
 
     # ---- logs
@@ -99,32 +86,34 @@ class JafkaLogs:
         """
         log = self._topic_logs.get(partition)
         if log is None:
-            place = self._places.place(partition)
-            path = place.directory.partition_path(partition)
+            location = self._registry.location(partition)
+            path = location.directory.partition_path(partition)
             try:
-                names = self._places.take_new_names(partition)
-                log = JafkaTopicLog(self._host, partition, path, place.config, self._settings, is_clean=place.is_clean)
+                names = self._loader.take_new_paths(partition)
+                log = JafkaTopicLog(
+                    self._context, partition, path, location.config, self._settings, is_clean=location.is_clean
+                )
             except OSError as error:
                 raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error
-            log.unsynced_names = names
-            place.is_clean = True
+            log.unsynced_paths = names
+            location.is_clean = True
             self._topic_logs[partition] = log
         return log
 
-    def beside(self, partition: TopicPartition, kafka_offset: int) -> JafkaCopy:
+    def beside(self, partition: TopicPartition, kafka_offset: int) -> JafkaMirror:
         """Return the mirror of a Kafka-format log. A new one starts at `kafka_offset`.
 
         Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
         """
         log = self._mirrors.get(partition)
         if log is None:
-            place = self._places.place(partition)
-            if self._places.is_moving(partition):
+            location = self._registry.location(partition)
+            if self._moves.destination_of(partition) is not None:
                 raise KafkaStorageError(f"{partition} is moving; its Jafka mirror can be created after the move")
-            self._places.make(partition)
-            path = place.directory.partition_path(partition)
+            self._loader.ensure_created(partition)
+            path = location.directory.partition_path(partition)
             try:
-                log = JafkaCopy(self._host, path, place.config, self._settings, kafka_offset=kafka_offset)
+                log = JafkaMirror(self._context, path, location.config, self._settings, kafka_offset=kafka_offset)
             except OSError as error:
                 raise KafkaStorageError(f"the Jafka mirror of {partition} cannot be opened: {error}") from error
             self._mirrors[partition] = log
@@ -134,20 +123,23 @@ class JafkaLogs:
         yield from self._topic_logs.values()
         yield from self._mirrors.values()
 
+    def _topic_partitions(self) -> list[TopicPartition]:
+        return [partition for partition, location in self._registry.by_partition.items() if location.config.is_jafka]
+
     # ---- `LogFormat`
 
     def recover(self) -> None:
-        for partition, place in self._places.jafka_places().items():
-            if not place.is_clean:
+        for partition in self._topic_partitions():
+            if not self._registry.location(partition).is_clean:
                 try:
                     self.of_topic(partition)
                 except KafkaError as error:
                     _log.error("%s", error)
 
-    def sweep(self) -> None:
+    def apply_retention(self) -> None:
         """Apply retention to all topic logs and open mirrors, a few per event-loop iteration."""
         if not self._retention_queue:
-            self._retention_queue.extend(dict.fromkeys([*self._places.jafka_places(), *self._mirrors]))
+            self._retention_queue.extend(dict.fromkeys([*self._topic_partitions(), *self._mirrors]))
             self._continue_retention()
 
     def _continue_retention(self) -> None:
@@ -155,13 +147,13 @@ class JafkaLogs:
             partition = self._retention_queue.popleft()
             try:
                 if partition in self._mirrors:
-                    self._mirrors[partition].sweep()
-                elif self._places.contains(partition) and self._places.place(partition).config.is_jafka:
-                    self.of_topic(partition).sweep()
+                    self._mirrors[partition].apply_retention()
+                elif self._manager.contains(partition) and self._registry.location(partition).config.is_jafka:
+                    self.of_topic(partition).apply_retention()
             except (OSError, KafkaError) as error:
                 _log.warning("retention cannot be applied to %s: %s", partition, error)
         if self._retention_queue:
-            self._host.offload.call_soon(self._continue_retention)
+            self._context.offload.call_soon(self._continue_retention)
 
     def note_config(self, partition: TopicPartition, config: LogConfig) -> None:
         for log in (self._topic_logs.get(partition), self._mirrors.get(partition)):
@@ -177,7 +169,7 @@ class JafkaLogs:
         self._retention_queue.clear()
         for log in self.opened():
             if log.has_unflushed and log.failure is None:
-                self._host.schedule_flush(log)
+                self._context.schedule_flush(log)
 
     def close(self) -> None:
         for log in self.opened():
@@ -188,22 +180,22 @@ class JafkaLogs:
     # ---- `RecordLog`
 
     def for_format(self, config: LogConfig) -> RecordLog:
-        return self if config.is_jafka else self._places
+        return self if config.is_jafka else self._manager
 
     def create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
-        self._places.create(partition, topic_id, config)
+        self._manager.create(partition, topic_id, config)
 
     def delete(self, partition: TopicPartition) -> None:
-        self._places.delete(partition)
+        self._manager.delete(partition)
 
     def contains(self, partition: TopicPartition) -> bool:
-        return self._places.contains(partition)
+        return self._manager.contains(partition)
 
     def partitions(self) -> Mapping[TopicPartition, TopicId]:
-        return self._places.partitions()
+        return self._manager.partitions()
 
     def configure(self, partition: TopicPartition, config: LogConfig) -> None:
-        self._places.configure(partition, config)
+        self._manager.configure(partition, config)
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:
         return self.of_topic(partition).offsets()
@@ -261,10 +253,10 @@ class JafkaLogs:
         self.of_topic(partition).truncate_to(offset)
 
     def size_bytes(self, partition: TopicPartition) -> int:
-        return self._places.size_bytes(partition)
+        return self._manager.size_bytes(partition)
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         return ()
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
-        self._places.on_advance(callback)
+        self._manager.on_advance(callback)

@@ -16,32 +16,32 @@ from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File
 from ottla.storage.jafka.index import Flushed, encode_entry
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 
 
-class JafkaCopy(JafkaLog):
+class JafkaMirror(JafkaLog):
     """The mirror of one partition."""
 
     def __init__(
-        self, host: LogHost, directory: str, config: LogConfig, settings: JafkaLogSettings, *, kafka_offset: int
+        self, context: LogContext, directory: str, config: LogConfig, settings: JafkaLogSettings, *, kafka_offset: int
     ) -> None:
         """Open the mirror, or create one whose position 0 is `kafka_offset`. Raises the same errors as `JafkaLog`."""
         self._first_kafka_offset = kafka_offset
-        super().__init__(host, directory, config, settings)
+        super().__init__(context, directory, config, settings)
 
     def _find_end(self) -> Flushed:
         """Truncate the index and the last segment to the shorter of the two."""
         positions = self._positions
         end = self._segments[-1].end
         if not positions:
-            positions.begin_at(Flushed(end, self._first_kafka_offset, self._host.clock.wall_ms()))
+            positions.begin_at(Flushed(end, self._first_kafka_offset, self._context.clock.wall_ms()))
         positions.cut(end)
         found = positions.last
-        self._cut(found.position)
+        self._truncate(found.position)
         if self._segments[-1].end != found.position:
             raise KafkaStorageError(f"{self._segments[-1].path} ends at {end}, and the log at {found.position}")
         self._forget_old_entries()
-        self._has_new_names = True  # the last shutdown may have been unclean
+        self._is_directory_dirty = True  # the last shutdown may have been unclean
         return found
 
     def _forget_old_entries(self) -> None:
@@ -64,8 +64,8 @@ class JafkaCopy(JafkaLog):
                 raise
         return work
 
-    def _take_flush(self, reached: Flushed) -> None:
-        if self._host.syncs_appends:
+    def _publish(self, reached: Flushed) -> None:
+        if self._context.syncs_appends:
             self._positions.remember(reached)
         else:
             self._index(reached)
@@ -78,7 +78,7 @@ class JafkaCopy(JafkaLog):
         except OSError as error:  # a restart would convert again what clients have already read
             self.fail(KafkaStorageError(f"{self._directory}: cannot write the position index: {error.strerror}"))
 
-    def _forget_before(self, position: int) -> None:
+    def _drop_index_before(self, position: int) -> None:
         """Do nothing: the next startup drops obsolete entries."""
 
 

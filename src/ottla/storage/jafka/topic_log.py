@@ -34,11 +34,11 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, write_anew
+from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path, walk_file
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 
 _log = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ class JafkaTopicLog(JafkaLog):
 
     def __init__(
         self,
-        host: LogHost,
+        context: LogContext,
         partition: TopicPartition,
         directory: str,
         config: LogConfig,
@@ -63,7 +63,7 @@ class JafkaTopicLog(JafkaLog):
     ) -> None:
         """Open the log; without `is_clean` its last segment is checked. Raises as `JafkaLog`."""
         self.partition = partition
-        self.cut_bytes = 0
+        self.truncated_bytes = 0
         """Bytes that recovery truncated."""
         self._is_clean = is_clean
         self._is_foreign = False
@@ -73,10 +73,10 @@ class JafkaTopicLog(JafkaLog):
         """Where the last read ended; the next usually continues there."""
         self._ends: deque[Flushed] = deque()
         """Segment ends that are not indexed yet."""
-        if host.filesystem.exists(f"{directory}/{MARK}"):
-            paths = [(start, segment_path(directory, start)) for start in find_starts(host.filesystem, directory)]
-            write_anew(host.filesystem, directory, paths)
-        super().__init__(host, directory, config, settings)
+        if context.filesystem.exists(f"{directory}/{MARK}"):
+            paths = [(start, segment_path(directory, start)) for start in find_starts(context.filesystem, directory)]
+            rewrite_unflushed(context.filesystem, directory, paths)
+        super().__init__(context, directory, config, settings)
 
     # ---- offsets and recovery
 
@@ -96,14 +96,14 @@ class JafkaTopicLog(JafkaLog):
         first, last = self._segments[0], self._segments[-1]
         self._is_foreign = not self._positions
         if self._is_foreign:
-            self._positions.begin_at(Flushed(first.start, 0, self._host.filesystem.modified_ms(first.path)))
+            self._positions.begin_at(Flushed(first.start, 0, self._context.filesystem.modified_ms(first.path)))
         if self._positions[0].position > last.end:
             raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
             self._positions.begin_at(self._find_start(first))
         self._positions.cut(last.end if self._is_clean else last.start)
         if self._needs_sync:
-            self._sync_names()
+            self._sync_directory()
         known = self._positions.last
         for segment in list(self._segments):
             if segment.end > known.position and segment.start <= self.end:
@@ -113,7 +113,7 @@ class JafkaTopicLog(JafkaLog):
     @property
     def _needs_sync(self) -> bool:
         """True after a crash: data must be synced before it is indexed."""
-        return not self._is_clean and self._host.syncs_appends
+        return not self._is_clean and self._context.syncs_appends
 
     def _find_start(self, first: JafkaSegment) -> Flushed:
         """Return the start of a log whose oldest segments were deleted externally, for example by a Jafka server."""
@@ -125,7 +125,7 @@ class JafkaTopicLog(JafkaLog):
 
     def _count_from(self, known: Flushed, segment: JafkaSegment) -> Flushed:
         """Count and index a segment's records after `known`. Returns the segment's end."""
-        time_ms = self._host.filesystem.modified_ms(segment.path)
+        time_ms = self._context.filesystem.modified_ms(segment.path)
         if self._needs_sync:
             segment.file.get().sync()
         position, kafka_offset = known.position, known.kafka_offset
@@ -144,9 +144,9 @@ class JafkaTopicLog(JafkaLog):
         """Truncate or skip corrupt data, as the module docstring describes."""
         is_ours = not self._is_clean and not self._is_foreign
         if is_ours or segment is self._segments[-1]:
-            self.cut_bytes = self.end - position
-            _log.warning("%s: truncating %d bytes from position %d", segment.path, self.cut_bytes, position)
-            self._cut(position)
+            self.truncated_bytes = self.end - position
+            _log.warning("%s: truncating %d bytes from position %d", segment.path, self.truncated_bytes, position)
+            self._truncate(position)
         else:
             _log.error("%s is corrupt: skipping its last %d bytes", segment.path, segment.end - position)
 
@@ -160,14 +160,14 @@ class JafkaTopicLog(JafkaLog):
         self._ends.append(self._reached())
         super()._roll()
 
-    def _take_flush(self, reached: Flushed) -> None:
+    def _publish(self, reached: Flushed) -> None:
         self.readable = reached
         while self._ends and self._ends[0].position <= reached.position:
             self._index(self._ends.popleft())
         if reached.position >= self._positions.last.position + ENTRY_EVERY_BYTES:
             self._index(reached)
-        if self._host.on_advance is not None:
-            self._host.on_advance(self.partition)
+        if self._context.on_advance is not None:
+            self._context.on_advance(self.partition)
         while self._pending and self._pending[0].last_offset < reached.kafka_offset:
             self._pending.popleft().settle(None)
 
@@ -179,7 +179,7 @@ class JafkaTopicLog(JafkaLog):
 
     def fail_flush(self, error: BaseException) -> None:
         if self.failure is None:
-            mark_failed_flush(self._host.filesystem, self._directory, self._synced_end)
+            mark_failed_flush(self._context.filesystem, self._directory, self._synced_end)
         super().fail_flush(error)
 
     def fail(self, failure: KafkaStorageError) -> None:
@@ -200,10 +200,10 @@ class JafkaTopicLog(JafkaLog):
         values = values_of(RecordBatch(batch))
         base_offset = self.next_kafka_offset
         self.append(build_set(values), len(values), base_offset + len(values))
-        is_durable = not self._host.syncs_appends
+        is_durable = not self._context.syncs_appends
         last_offset = self.next_kafka_offset - 1
         start_offset = self.log_start_offset
-        ticket = Ticket(self._host.offload, base_offset, last_offset, NO_TIMESTAMP_MS, start_offset, is_durable)
+        ticket = Ticket(self._context.offload, base_offset, last_offset, NO_TIMESTAMP_MS, start_offset, is_durable)
         if not is_durable:
             self._pending.append(ticket)
         self.flush()
@@ -248,7 +248,7 @@ class JafkaTopicLog(JafkaLog):
             return None
         before = self._positions.at_position(segment.start)
         reached = self.readable
-        for entry in self._positions.behind(before.position):
+        for entry in self._positions.after(before.position):
             if entry.time_ms >= time_ms:
                 reached = entry
                 break
@@ -268,17 +268,17 @@ class JafkaTopicLog(JafkaLog):
             cursor = self._last_read
         for segment in self._segments[self._index_of(cursor.position) :]:
             limit = min(segment.end, self.readable.position)
-            damage: KafkaError = CorruptMessage(f"{segment.path} is truncated")
+            corruption: KafkaError = CorruptMessage(f"{segment.path} is truncated")
             try:
                 for reached, is_over in self._steps(segment, cursor, limit, step):
                     cursor = reached
                     if is_over:
                         return cursor
             except KafkaError as error:
-                damage = error
+                corruption = error
             if cursor.position < limit:
                 if self._positions.at_position(limit)[:2] != (limit, cursor.kafka_offset):
-                    raise damage
+                    raise corruption
                 cursor = cursor._replace(position=limit)
         return cursor
 
@@ -303,12 +303,16 @@ class JafkaTopicLog(JafkaLog):
         Raises `OffsetOutOfRange` above the high watermark, `OSError`.
         """
         if not 0 <= before_offset <= self.readable.kafka_offset:
-            raise OffsetOutOfRange(f"cannot delete records of {self.partition} before {before_offset}: " f"the high watermark is {self.readable.kafka_offset}")
+            raise OffsetOutOfRange(
+                f"cannot delete records of {self.partition} before {before_offset}: "
+                f"the high watermark is {self.readable.kafka_offset}"
+            )
         if before_offset > self.log_start_offset:
             self._positions.begin_at(self._position_of(before_offset))
+            self._context.notify_soon(self.partition)
             while len(self._segments) > 1 and self._segments[0].end <= self.start:
                 self._remove(self._segments.pop(0))
-                self._sync_names()
+                self._sync_directory()
         return self.log_start_offset
 
     def truncate_to(self, offset: int) -> None:
@@ -317,10 +321,11 @@ class JafkaTopicLog(JafkaLog):
             return
         self._settle_pending(KafkaStorageError(f"{self.partition} was truncated to {offset}"))
         cursor = self._position_of(max(offset, self.log_start_offset))
-        self._cut(cursor.position)
+        self._truncate(cursor.position)
         self._last_read = None
         self._synced_end = min(self._synced_end, cursor.position)
         self.next_kafka_offset = cursor.kafka_offset
+        self._context.notify_soon(self.partition)
         self.readable = self._flushing = min(self.readable, cursor)
 
     def _position_of(self, offset: int) -> Flushed:
@@ -329,13 +334,14 @@ class JafkaTopicLog(JafkaLog):
             return self.readable
         return self._walk(offset, lambda data, kafka_offset: count_records(data, offset - kafka_offset))
 
-    def _forget_before(self, position: int) -> None:
+    def _drop_index_before(self, position: int) -> None:
         """Advance the log start to the end of the segment being deleted."""
         found = self._positions.at_position(position)
         if found.position < position:  # its index entry could not be written
             count = sum(walked.records for walked in self._count(self._segments[0], found.position, position))
             found = Flushed(position, found.kafka_offset + count, found.time_ms)
         self._positions.begin_at(found)
+        self._context.notify_soon(self.partition)
 
     def close(self) -> None:
         if self.failure is None:

@@ -30,7 +30,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, RecoveryPoint
-from ottla.storage.kraft.segments import Damage, MetadataSegments
+from ottla.storage.kraft.segments import Corruption, MetadataSegments
 from ottla.storage.kraft.snapshots import (
     KRAFT_VERSION,
     KRAFT_VOTERS,
@@ -91,7 +91,7 @@ class MetadataLog:
     __slots__ = (
         "_clock",
         "_control",
-        "_damage",
+        "_corruption",
         "_filesystem",
         "_is_checked",
         "_last_timestamp_ms",
@@ -131,7 +131,7 @@ class MetadataLog:
         self._snapshots = MetadataSnapshots(filesystem, self._path, control)
         self._recovery_point = MetadataRecoveryPoint(filesystem, self._path)
         self._segments = MetadataSegments(filesystem, self._path)
-        self._damage: Damage | None = None
+        self._corruption: Corruption | None = None
         """Where `open` will truncate the log, if anywhere."""
         self._is_checked = False
         self._loaded_end: int | None = None
@@ -210,7 +210,7 @@ class MetadataLog:
         """
         read_quorum_state(self._filesystem, self._quorum_state_path)
         if not self.directory.was_clean:
-            self._check_damage()
+            self._check_corruption()
         if not self._snapshots.find_all() and not self._segments.size_bytes:
             self._check_no_partitions()
         self._is_checked = True
@@ -222,8 +222,8 @@ class MetadataLog:
         self._snapshots.remove_unfinished()
         snapshots = self._snapshots.find_all()
         start = snapshots[-1].end_offset if snapshots else 0
-        self._opened = self._manager.open_metadata_log(self.directory, config, start)
-        self._damage = None  # recovery truncated it
+        self._opened = self._manager.loader.open_metadata_log(self.directory, config, start)
+        self._corruption = None  # recovery truncated it
         if self._loaded_end not in (None, self.next_offset):
             raise KafkaStorageError(
                 f"{self._path} ends at offset {self.next_offset} (expected {self._loaded_end}, as loaded)"
@@ -258,16 +258,16 @@ class MetadataLog:
                 "restore it, or move the partitions away"
             )
 
-    def _check_damage(self) -> None:
+    def _check_corruption(self) -> None:
         """Raise `KafkaStorageError` for corruption that recovery would mistake for a torn tail."""
         point = self._find_recovery_point()
         snapshots = self._snapshots.find_all()
-        good = self._segments.find_good_part()
+        good = self._segments.find_valid_prefix()
         end = max(good.end_offset, snapshots[-1].end_offset if snapshots else 0)
         found: str | None = None
-        if good.damage is not None:
-            found = f"{self._segments.path(good.damage.base_offset)} is corrupt at byte {good.damage.position}"
-            if point is None and good.damage.is_inside:
+        if good.corruption is not None:
+            found = f"{self._segments.path(good.corruption.base_offset)} is corrupt at byte {good.corruption.position}"
+            if point is None and good.corruption.is_inside:
                 raise KafkaStorageError(f"{found}, before its end")
         if point is not None and end < point.offset:
             raise KafkaStorageError(
@@ -276,7 +276,7 @@ class MetadataLog:
             )
         if found is not None:
             _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
-        self._damage = good.damage
+        self._corruption = good.corruption
 
     def _find_recovery_point(self) -> RecoveryPoint | None:
         """Return the recovery point, or None if another broker has written to the log since."""
@@ -305,7 +305,7 @@ class MetadataLog:
     def _load_log(self, offset: int) -> Iterator[StateBatch]:
         self.record_bytes_since_snapshot = 0
         self._loaded_end = offset
-        for batches in self._segments.read(offset, self._damage):
+        for batches in self._segments.read(offset, self._corruption):
             self.record_bytes_since_snapshot += sum(batch.size_in_bytes for batch in batches)
             self._last_timestamp_ms = batches[-1].max_timestamp
             self._leader_epoch = max(self._leader_epoch, batches[-1].partition_leader_epoch)

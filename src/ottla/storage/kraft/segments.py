@@ -21,7 +21,7 @@ _READ_BYTES: Final = 1 << 20
 _MAX_INDEX_BYTES: Final = 2**31 - 1
 
 
-class Damage(NamedTuple):
+class Corruption(NamedTuple):
     """The first invalid byte of a log: `position` in the segment at `base_offset`.
 
     `is_inside` means that valid batches or segments follow, so it is not a torn tail.
@@ -32,11 +32,11 @@ class Damage(NamedTuple):
     is_inside: bool
 
 
-class GoodPart(NamedTuple):
+class ValidPrefix(NamedTuple):
     """The valid prefix of a log: its end offset (0 if empty) and the corruption that ends it, if any."""
 
     end_offset: int
-    damage: Damage | None
+    corruption: Corruption | None
 
 
 class MetadataSegments:
@@ -57,7 +57,7 @@ class MetadataSegments:
         stems = [name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)]
         return sorted(int(stem) for stem in stems if stem.isdigit())
 
-    def find_good_part(self) -> GoodPart:
+    def find_valid_prefix(self) -> ValidPrefix:
         """Check every batch, and find where the first bad one is. Raises `OSError`."""
         end_offset = 0
         base_offsets = self.base_offsets()
@@ -67,10 +67,10 @@ class MetadataSegments:
             end_offset = max(end_offset, valid.end_offset)
             if valid.size_bytes != len(data):
                 is_inside = base_offset != base_offsets[-1] or _has_batch_after(data, valid.size_bytes)
-                return GoodPart(end_offset, Damage(base_offset, valid.size_bytes, is_inside))
-        return GoodPart(end_offset, None)
+                return ValidPrefix(end_offset, Corruption(base_offset, valid.size_bytes, is_inside))
+        return ValidPrefix(end_offset, None)
 
-    def read(self, offset: int, damage: Damage | None) -> Iterator[list[RecordBatch]]:
+    def read(self, offset: int, corruption: Corruption | None) -> Iterator[list[RecordBatch]]:
         """Yield lists of batches from the one containing `offset`, up to a known corruption or the end.
 
         A torn tail ends the last segment. Raises `KafkaStorageError` for other corruption, `OSError`.
@@ -78,7 +78,7 @@ class MetadataSegments:
         base_offsets = self.base_offsets()
         for base_offset, following in pairwise([*base_offsets, None]):
             assert base_offset is not None
-            end = damage.position if damage is not None and damage.base_offset == base_offset else None
+            end = corruption.position if corruption is not None and corruption.base_offset == base_offset else None
             if following is not None and following <= offset and end is None:
                 continue
             for batches in self._read_segment(base_offset, offset, end, is_newest=following is None):
@@ -163,10 +163,10 @@ def _valid_batches(data: bytes) -> _ValidBatches:
     return _ValidBatches(position, end_offset)
 
 
-def _has_batch_after(data: bytes, damage: int) -> bool:
+def _has_batch_after(data: bytes, corruption: int) -> bool:
     """True if a valid batch follows the corruption, which is then not a torn tail."""
     view = memoryview(data)
-    return any(_is_batch(view, position) for position in range(damage + 1, len(data) - HEADER_BYTES + 1))
+    return any(_is_batch(view, position) for position in range(corruption + 1, len(data) - HEADER_BYTES + 1))
 
 
 def _is_batch(view: memoryview, position: int) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from ottla.clock import Clock
 from ottla.engine import Offload
@@ -12,7 +13,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
 
 
-class LogHost:
+class LogContext:
     """File access, the clock, flush scheduling and the high watermark listener."""
 
     __slots__ = ("clock", "filesystem", "offload", "on_advance", "open_files", "schedule_flush", "syncs_appends")
@@ -34,3 +35,8 @@ class LogHost:
         self.schedule_flush = schedule_flush
         self.syncs_appends = syncs_appends
         self.on_advance: Callable[[TopicPartition], None] | None = None
+
+    def notify_soon(self, partition: TopicPartition) -> None:
+        """Report that deletion or truncation changed a log's offsets, once the current operation has finished."""
+        if self.on_advance is not None:
+            self.offload.call_soon(partial(self.on_advance, partition))

@@ -84,7 +84,7 @@ class _IndexFile(ABC):
         self._count = 0
 
     @property
-    def room(self) -> int:
+    def free_entries(self) -> int:
         """The number of entries that can still be added."""
         return self.max_entries - self._count
 
@@ -133,10 +133,10 @@ class _IndexFile(ABC):
         self._replace(bytearray(data[: len(data) - len(data) % self._entry_bytes]))
         if len(data) % self._entry_bytes:
             raise CorruptIndex(f"{self.path} has {len(data)} bytes, not a multiple of {self._entry_bytes}")
-        self.check_sane()
+        self.sanity_check()
 
     @abstractmethod
-    def check_sane(self) -> None:
+    def sanity_check(self) -> None:
         """Raise `CorruptIndex` if Kafka's sanity check would fail."""
 
     def clear(self) -> None:
@@ -255,7 +255,7 @@ class OffsetIndex(_IndexFile):
         if self._count and not self[self._count - 1].position:
             raise CorruptIndex(f"{self.path} ends in zeros, as a preallocated index does after a crash")
 
-    def check_sane(self) -> None:
+    def sanity_check(self) -> None:
         """Raise `CorruptIndex` if the last entry is below the base offset."""
         if self._count and self.last_offset < self._base_offset:
             raise CorruptIndex(f"{self.path} ends with offset {self.last_offset}, below {self._base_offset}")
@@ -331,7 +331,7 @@ class TimeIndex(_IndexFile):
                 high = middle
         return self[low - 1] if low else TimestampPosition(NO_TIMESTAMP_MS, self._base_offset)
 
-    def check_sane(self) -> None:
+    def sanity_check(self) -> None:
         """Raise `CorruptIndex` if the last entry is older than the first or below the base offset."""
         if not self._count:
             return

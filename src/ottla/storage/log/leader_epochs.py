@@ -81,7 +81,7 @@ class LeaderEpochs:
         kept = [entry for entry in self._entries if entry.start_offset < end_offset]
         self._replace(kept)
 
-    def cut_start(self, start_offset: int) -> bool:
+    def truncate_from_start(self, start_offset: int) -> bool:
         """Truncate the entries to a new log start offset, in memory. Returns True if `store` is needed."""
         below = [entry for entry in self._entries if entry.start_offset <= start_offset]
         if not below or below == [(below[-1].epoch, start_offset)]:

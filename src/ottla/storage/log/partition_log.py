@@ -31,26 +31,24 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
-from ottla.records.crc32c import crc32c
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.flush.failure_marker import mark_failed_flush
 from ottla.storage.flush.flusher import FlushWork
-from ottla.storage.fs.file_cache import OpenFiles, SegmentFile, SegmentSpan
-from ottla.storage.fs.rename_lock import DirectoryNames
-from ottla.storage.log.context import LogHost
-from ottla.storage.log.index import MAX_RELATIVE_OFFSET
+from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.rename_lock import RenameLock
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.pending_flush import Unsynced
-from ottla.storage.log.producer_append import ProducedAppend
+from ottla.storage.log.pending_flush import PendingFlush
+from ottla.storage.log.producer_append import ProducerAppend
 from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, ProducerStates, encode_snapshot, follows
-from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, SegmentList, SegmentSlice, format_offset
+from ottla.storage.log.reader import read_segments
+from ottla.storage.log.roll_limits import RollLimits
+from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, format_offset
+from ottla.storage.log.segment_list import SegmentList
 
 _log = logging.getLogger(__name__)
 
-SPAN_FROM_BYTES: Final = 32 * 1024
-"""Smaller reads are copied: one read and one vectored write cost less than sendfile."""
-
-_APPEND_FACTS: Final = struct.Struct(">8xi9xhi8xqqhi")
+_APPEND_FIELDS: Final = struct.Struct(">8xi9xhi8xqqhi")
 """Batch length, attributes, last offset delta, max timestamp, producer id, producer epoch, base sequence."""
 _STAMP: Final = struct.Struct(">qii")
 """Base offset, batch length, leader epoch: the header fields that the CRC does not cover."""
@@ -58,47 +56,42 @@ _STAMP: Final = struct.Struct(">qii")
 _LENGTH_END: Final = 12
 """The position from which a batch's length is counted."""
 
-_EMPTY_READ: Final = ReadResult((), 0)
-_NEVER_MS: Final = 2**63 - 1
-
 
 class PartitionLog:
     """One partition's log. Opened by `recovery.load_log`."""
 
     __slots__ = (
+        "_context",
+        "_failed_write_offset",
         "_flush_messages",
         "_flushing",
-        "_host",
-        "_max_offset",
         "_pending",
-        "_refused_at",
-        "_roll_after_ms",
-        "_segment_bytes",
+        "_roll_limits",
         "_segments",
         "active",
         "config",
-        "cut_bytes",
         "directory",
         "epochs",
         "failure",
-        "flush_asked",
         "flush_state",
         "flushed_offset",
         "high_watermark",
         "is_compacting",
         "is_moving",
+        "last_timed_flush",
         "log_end_offset",
         "log_start_offset",
-        "names",
         "on_synced",
         "partition",
+        "pending_flush",
         "producers",
-        "unsynced",
+        "rename_lock",
+        "truncated_bytes",
     )
 
     def __init__(
         self,
-        host: LogHost,
+        context: LogContext,
         partition: TopicPartition,
         directory: str,
         config: LogConfig,
@@ -111,7 +104,7 @@ class PartitionLog:
     ) -> None:
         self.partition = partition
         self.directory = directory
-        self.names = DirectoryNames()
+        self.rename_lock = RenameLock()
         self.config = config
         self.epochs = epochs
         self.producers = producers
@@ -122,9 +115,9 @@ class PartitionLog:
         self.flushed_offset = log_end_offset
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
-        self.flush_asked = host.clock.monotonic()
+        self.last_timed_flush = context.clock.monotonic()
         """Monotonic time of the last flush triggered by `flush.ms`."""
-        self.cut_bytes = 0
+        self.truncated_bytes = 0
         """Bytes that recovery truncated."""
         self.is_compacting = False
         """True while the cleaner rewrites segments; retention must not delete them."""
@@ -132,18 +125,15 @@ class PartitionLog:
         """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
         """True during a move to another log directory; the cleaner must not rewrite segments."""
-        self.unsynced = Unsynced()
-        self._host = host
+        self.pending_flush = PendingFlush()
+        self._context = context
         self._segments = SegmentList(segments)
         self._pending: deque[Ticket] = deque()
         self._flushing: FlushWork | None = None
-        self._refused_at = NO_OFFSET
+        self._failed_write_offset = NO_OFFSET
         self.active = segments[-1]
-        self._segment_bytes = 0
-        self._flush_messages = 0
-        self._roll_after_ms = _NEVER_MS
-        self._max_offset = 0
-        self._note_roll_limits()
+        self._flush_messages: int = config.flush_messages
+        self._roll_limits = RollLimits(self.active, self.config)
 
     # ---- offsets
 
@@ -188,32 +178,27 @@ class PartitionLog:
         if self.failure is not None:
             raise self.failure.with_traceback(None)  # otherwise tracebacks accumulate
         length, attributes, offset_delta, max_timestamp_ms, producer_id, producer_epoch, base_sequence = (
-            _APPEND_FACTS.unpack_from(batch)
+            _APPEND_FIELDS.unpack_from(batch)
         )
         base_offset: int = self.log_end_offset
         last_offset: int = base_offset + offset_delta
-        produced: ProducedAppend | None = None
+        produced: ProducerAppend | None = None
         if producer_id >= 0:
             is_transactional = attributes & TRANSACTIONAL_BIT != 0
-            facts = BatchMetadata(
+            metadata = BatchMetadata(
                 producer_id, producer_epoch, base_sequence, base_offset, last_offset, max_timestamp_ms, is_transactional
             )
-            produced = ProducedAppend(facts, batch, is_control=attributes & CONTROL_BIT != 0)
+            produced = ProducerAppend(metadata, batch, is_control=attributes & CONTROL_BIT != 0)
             duplicate = produced.check(self.producers, origin, transaction_version)
             if duplicate is not None:
-                return self._answer_duplicate(duplicate)
+                return self._duplicate_ticket(duplicate)
         active = self.active
         size_bytes = len(batch)
-        if (
-            active.size_bytes + size_bytes > self._segment_bytes
-            or max_timestamp_ms > self._roll_after_ms
-            or last_offset > self._max_offset
-            or active.is_full
-        ):
+        if self._roll_limits.should_roll(size_bytes, max_timestamp_ms, last_offset):
             try:
-                active = self._roll_for(size_bytes, max_timestamp_ms, last_offset)
+                active = self._roll_for(size_bytes)
             except KafkaStorageError:
-                self._note_refused(produced)
+                self._note_failed_write(produced)
                 raise
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
             self._enter_epoch(leader_epoch, base_offset)
@@ -222,14 +207,16 @@ class PartitionLog:
             active.append(batch, last_offset, max_timestamp_ms)
         except OSError as error:
             _STAMP.pack_into(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
-            self._note_refused(produced)
+            self._note_failed_write(produced)
             raise self._undo_append(error) from error
         self.log_end_offset = last_offset + 1
         if active.size_bytes == size_bytes:
-            self._note_roll_limits()
+            self._roll_limits = RollLimits(self.active, self.config)
         if produced is not None:
-            self._learn(produced)
-        return self._settle_append(base_offset, last_offset, log_append_time_ms)
+            self._apply_batch(produced)
+        ticket = self._new_ticket(base_offset, last_offset, log_append_time_ms)
+        self._publish()
+        return ticket
 
     def append_together(self, batches: Sequence[ValidatedBatch], leader_epoch: int) -> Sequence[Ticket]:
         """Append a prefix of `batches` with one write; see `engine.RecordLog.begin_appends`.
@@ -239,35 +226,43 @@ class PartitionLog:
         """
         if self.failure is not None:
             raise self.failure.with_traceback(None)
-        facts = self._facts_together(batches)
+        metadata = self._appendable_prefix(batches)
         active = self.active
-        if not facts or leader_epoch != self.epochs.latest_epoch:
+        if not metadata or leader_epoch != self.epochs.latest_epoch:
             return ()
-        if active.is_full or not active.has_index_room(len(facts)):
+        if not active.has_index_capacity(len(metadata)):
             return ()
         written: list[memoryview | bytearray] = []
-        for at in range(len(facts)):
+        for at in range(len(metadata)):
             buffer = batches[at].buffer
-            _STAMP.pack_into(buffer, 0, facts[at].base_offset, len(buffer) - _LENGTH_END, leader_epoch)
+            _STAMP.pack_into(buffer, 0, metadata[at].base_offset, len(buffer) - _LENGTH_END, leader_epoch)
             written.append(buffer)
         try:
-            active.append_all(written, facts)
+            active.append_all(written, metadata)
         except OSError as error:
             for part in written:
                 _STAMP.pack_into(part, 0, 0, len(part) - _LENGTH_END, leader_epoch)
             raise self._undo_append(error) from error
-        return self._settle_together(facts, batches)
+        tickets: list[Ticket] = []
+        for at in range(len(metadata)):
+            entry = metadata[at]
+            if entry.producer_id >= 0:
+                self.producers.update(entry)
+            tickets.append(self._new_ticket(entry.base_offset, entry.last_offset, int(batches[at].log_append_time_ms)))
+        self.log_end_offset = metadata[-1].last_offset + 1
+        self._publish()
+        return tickets
 
-    def _facts_together(self, batches: Sequence[ValidatedBatch]) -> list[BatchMetadata]:
+    def _appendable_prefix(self, batches: Sequence[ValidatedBatch]) -> list[BatchMetadata]:
         """Return the metadata of the leading batches that can share one write."""
-        facts: list[BatchMetadata] = []
-        end_offset, end_bytes = self.log_end_offset, self.active.size_bytes
-        if not end_bytes:
-            return facts
+        metadata: list[BatchMetadata] = []
+        end_offset, added_bytes = self.log_end_offset, 0
+        if not self.active.size_bytes:  # the first batch sets the roll limits
+            return metadata
         for batch in batches:
             max_timestamp_ms = int(batch.max_timestamp_ms)
             last_offset = end_offset + int(batch.last_offset_delta)
-            fact = BatchMetadata(
+            entry = BatchMetadata(
                 int(batch.producer_id),
                 int(batch.producer_epoch),
                 int(batch.base_sequence),
@@ -276,91 +271,64 @@ class PartitionLog:
                 max_timestamp_ms,
                 False,
             )
-            end_bytes += len(batch.buffer)
+            added_bytes += len(batch.buffer)
             if (
-                end_bytes > self._segment_bytes
-                or max_timestamp_ms > self._roll_after_ms
-                or last_offset > self._max_offset
+                self._roll_limits.should_roll(added_bytes, max_timestamp_ms, last_offset)
                 or batch.is_transactional
                 or batch.is_control
-                or not (follows(fact, facts[-1]) if facts else self._is_news(fact))
+                or not (follows(entry, metadata[-1]) if metadata else self._is_next_in_sequence(entry))
             ):
                 break
-            facts.append(fact)
+            metadata.append(entry)
             end_offset = last_offset + 1
-        return facts
+        return metadata
 
-    def _is_news(self, fact: BatchMetadata) -> bool:
+    def _is_next_in_sequence(self, entry: BatchMetadata) -> bool:
         """True if the batch is in sequence and not a duplicate."""
-        if fact.producer_id < 0:
+        if entry.producer_id < 0:
             return True
         try:
-            return self.producers.check(fact, AppendOrigin.CLIENT) is None
+            return self.producers.check(entry, AppendOrigin.CLIENT) is None
         except KafkaError:  # `append` raises it again
             return False
 
-    def _settle_together(self, facts: list[BatchMetadata], batches: Sequence[ValidatedBatch]) -> Sequence[Ticket]:
-        host = self._host
-        is_durable = not host.syncs_appends
-        tickets: list[Ticket] = []
-        for at in range(len(facts)):
-            fact = facts[at]
-            if fact.producer_id >= 0:
-                self.producers.update(fact)
-            tickets.append(
-                Ticket(
-                    host.offload,
-                    fact.base_offset,
-                    fact.last_offset,
-                    int(batches[at].log_append_time_ms),
-                    self.log_start_offset,
-                    is_durable,
-                )
-            )
-        self.log_end_offset = facts[-1].last_offset + 1
-        if is_durable:
-            self._advance_undurable()
-        else:
-            self._pending.extend(tickets)
-            host.schedule_flush(self)
-        return tickets
+    def _new_ticket(self, base_offset: int, last_offset: int, log_append_time_ms: int) -> Ticket:
+        """Return the ticket of a written batch. Under the `fsync` policy it waits for a flush."""
+        context = self._context
+        is_durable = not context.syncs_appends
+        ticket = Ticket(
+            context.offload, base_offset, last_offset, log_append_time_ms, self.log_start_offset, is_durable
+        )
+        if not is_durable:
+            self._pending.append(ticket)
+        return ticket
 
-    def _advance_undurable(self) -> None:
-        """Advance the high watermark without a flush, and schedule one if `flush.messages` is reached."""
-        if self._flush_messages <= self.log_end_offset - self.flushed_offset:
-            self._host.schedule_flush(self)
-        self._advance_high_watermark(self.log_end_offset)
+    def _publish(self) -> None:
+        """Make the appended batches readable: after a flush under `fsync`, at once under `os`."""
+        context = self._context
+        if context.syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
+            context.schedule_flush(self)
+        if not context.syncs_appends:
+            self._advance_high_watermark(self.log_end_offset)
 
-    def _note_refused(self, produced: ProducedAppend | None) -> None:
+    def _note_failed_write(self, produced: ProducerAppend | None) -> None:
         """Keep a producer's later batches from overtaking one that could not be written."""
         if produced is not None:
-            produced.note_refused(self.producers)
+            produced.note_failed_write(self.producers)
 
-    def _learn(self, produced: ProducedAppend) -> None:
+    def _apply_batch(self, produced: ProducerAppend) -> None:
         try:
-            produced.learn(self.producers, self.active)
+            produced.apply(self.producers, self.active)
         except OSError as error:  # the batch is written; recovery rebuilds the index
             self.fail(KafkaStorageError(f"{self.partition}: cannot write the transaction index: {error.strerror}"))
             assert self.failure is not None
             raise self.failure from error
 
-    def _settle_append(self, base_offset: int, last_offset: int, log_append_time_ms: int) -> Ticket:
-        """Answer an append that is in the page cache; under `fsync` its end comes with a flush."""
-        host = self._host
-        is_durable = not host.syncs_appends
-        ticket = Ticket(host.offload, base_offset, last_offset, log_append_time_ms, self.log_start_offset, is_durable)
-        if is_durable:
-            self._advance_undurable()
-        else:
-            self._pending.append(ticket)
-            host.schedule_flush(self)
-        return ticket
-
-    def _answer_duplicate(self, duplicate: ProducedBatch) -> Ticket:
+    def _duplicate_ticket(self, duplicate: ProducedBatch) -> Ticket:
         """Return the original batch's offsets. The original may still be waiting for its flush."""
         is_durable = duplicate.last_offset < self.high_watermark
         ticket = Ticket(
-            self._host.offload,
+            self._context.offload,
             duplicate.first_offset,
             duplicate.last_offset,
             duplicate.timestamp_ms,
@@ -370,7 +338,7 @@ class PartitionLog:
         )
         if not is_durable:
             self._pending.append(ticket)
-            self._host.schedule_flush(self)
+            self._context.schedule_flush(self)
         return ticket
 
     def _undo_append(self, error: OSError) -> KafkaStorageError:
@@ -381,8 +349,8 @@ class PartitionLog:
                 self.active.file.get().truncate(self.active.size_bytes)
             except OSError:
                 self.fail(failure)
-        if self._refused_at != self.log_end_offset:  # log once, however often producers retry
-            self._refused_at = self.log_end_offset
+        if self._failed_write_offset != self.log_end_offset:  # log once, however often producers retry
+            self._failed_write_offset = self.log_end_offset
             _log.error("%s; the log still accepts appends", failure)
         return failure
 
@@ -395,64 +363,42 @@ class PartitionLog:
 
         A running flush may be writing the same file, so the write is deferred then too.
         """
-        if self._host.syncs_appends or self._flushing is not None:
-            self.unsynced.has_epoch = True
-            self._host.schedule_flush(self)
+        if self._context.syncs_appends or self._flushing is not None:
+            self.pending_flush.has_epoch = True
+            self._context.schedule_flush(self)
             return
         try:
             self.epochs.store(durable=False)
-            self.unsynced.note_written_epoch()
+            self.pending_flush.note_written_epoch()
         except OSError as error:
             _log.warning("%s: cannot write the leader epochs, retrying with the next flush: %s", self.partition, error)
-            self.unsynced.has_epoch = True
+            self.pending_flush.has_epoch = True
 
     def _advance_high_watermark(self, offset: int) -> None:
         self.high_watermark = offset
         if self.producers.has_transactions:
             self.producers.note_high_watermark(offset)
-        if self._host.on_advance is not None:
-            self._host.on_advance(self.partition)
+        if self._context.on_advance is not None:
+            self._context.on_advance(self.partition)
 
     # ---- rolling
 
     def configure(self, config: LogConfig) -> None:
         self.config = config
-        self.active.configure(config)
-        self._note_roll_limits()
-
-    def _note_roll_limits(self) -> None:
-        """Precompute the size, timestamp and offset at which the active segment rolls."""
-        active, config = self.active, self.config
-        self._segment_bytes = config.internal_segment_bytes or config.segment_bytes
         self._flush_messages = config.flush_messages
-        self._max_offset = active.base_offset + MAX_RELATIVE_OFFSET
-        self._roll_after_ms = _NEVER_MS
-        if active.size_bytes:
-            self._roll_after_ms = active.roll_timestamp_ms + self._segment_life_ms()
+        self.active.configure(config)
+        self._roll_limits = RollLimits(self.active, self.config)
 
-    def _segment_life_ms(self) -> int:
-        """Return the active segment's maximum age: `segment.ms` minus its share of the jitter."""
-        config = self.config
-        life_ms = config.segment_ms
-        if config.is_compacted:
-            life_ms = min(life_ms, config.max_compaction_lag_ms)
-        jitter_ms = min(config.segment_jitter_ms, life_ms)
-        if jitter_ms:
-            life_ms -= crc32c(self.active.path.encode()) % jitter_ms
-        return life_ms
-
-    def _roll_for(self, size_bytes: int, max_timestamp_ms: int, last_offset: int) -> Segment:
+    def _roll_for(self, size_bytes: int) -> Segment:
         """Roll for a batch that does not fit. Raises `RecordListTooLarge` if it exceeds the segment size."""
-        if size_bytes > self._segment_bytes:
-            raise RecordListTooLarge(f"a batch of {size_bytes} bytes is larger than a segment ({self._segment_bytes})")
-        active = self.active
-        if active.size_bytes or active.is_full or last_offset > self._max_offset:
-            self.roll()
-        return self.active
+        max_bytes = self._roll_limits.max_bytes
+        if size_bytes > max_bytes:
+            raise RecordListTooLarge(f"a batch of {size_bytes} bytes is larger than a segment ({max_bytes})")
+        return self.roll()
 
     def roll(self) -> Segment:
         """Start a new segment at the log end offset. Raises `KafkaStorageError`."""
-        host, old = self._host, self.active
+        context, old = self._context, self.active
         try:
             if old.has_torn_end:
                 old.trim()
@@ -462,24 +408,24 @@ class PartitionLog:
             if self.config.preallocate:
                 old.trim()
             self.store_snapshot()
-            new = Segment(host.filesystem, host.open_files, self.directory, self.log_end_offset, self.config)
-            new.created_ms = host.clock.wall_ms()
+            new = Segment(context.filesystem, context.open_files, self.directory, self.log_end_offset, self.config)
+            new.created_ms = context.clock.wall_ms()
             new.create(self.config)
         except OSError as error:
             raise KafkaStorageError(f"{self.partition}: cannot roll a new segment: {error.strerror}") from error
         self._segments.add(new)
-        self.unsynced.add_rolled(old)
+        self.pending_flush.add_rolled(old)
         self.active = new
-        self._note_roll_limits()
-        if host.syncs_appends:
-            host.schedule_flush(self)
+        self._roll_limits = RollLimits(self.active, self.config)
+        if context.syncs_appends:
+            context.schedule_flush(self)
         return new
 
     def store_snapshot(self) -> None:
         """Write a producer snapshot, unsynced: a torn one fails its CRC and is rebuilt from the log."""
-        self.producers.expire(self._host.clock.wall_ms())
+        self.producers.expire(self._context.clock.wall_ms())
         path = f"{self.directory}/{format_offset(self.log_end_offset)}{SNAPSHOT_SUFFIX}"
-        self._host.filesystem.write(path, encode_snapshot(self.producers))
+        self._context.filesystem.write(path, encode_snapshot(self.producers))
 
     # ---- moving
 
@@ -487,27 +433,27 @@ class PartitionLog:
         """Switch to a complete copy of the files in another directory. Leased files stay readable."""
         for segment in self._segments.all:
             old = segment.file
-            segment.take_directory(directory)
-            segment.file = SegmentFile(self._host.open_files, segment.path + LOG_SUFFIX)
+            segment.set_directory(directory)
+            segment.file = SegmentFile(self._context.open_files, segment.path + LOG_SUFFIX)
             old.retire()
-        self._take_directory(directory)
-        self.unsynced.note_names()
-        self.unsynced.note_written_epoch()
+        self._set_directory(directory)
+        self.pending_flush.note_directory_change()
+        self.pending_flush.note_written_epoch()
 
     def rename_to(self, directory: str) -> None:
         """Update all paths after the log's directory was renamed."""
         for segment in self._segments.all:
-            segment.take_directory(directory)
-        self._take_directory(directory)
-        self.unsynced.note_names()
-        self._host.schedule_flush(self)
+            segment.set_directory(directory)
+        self._set_directory(directory)
+        self.pending_flush.note_directory_change()
+        self._context.schedule_flush(self)
 
-    def _take_directory(self, directory: str) -> None:
+    def _set_directory(self, directory: str) -> None:
         old, self.directory = self.directory, directory
-        self.names.give_up()
-        self.names = DirectoryNames()
+        self.rename_lock.revoke()
+        self.rename_lock = RenameLock()
         self.epochs.path = directory + self.epochs.path[len(old) :]
-        self.unsynced.move(old, directory)
+        self.pending_flush.move(old, directory)
 
     # ---- flushing
 
@@ -518,7 +464,7 @@ class PartitionLog:
 
     @property
     def has_unflushed(self) -> bool:
-        return self.flushed_offset < self.log_end_offset or bool(self.unsynced)
+        return self.flushed_offset < self.log_end_offset or bool(self.pending_flush)
 
     def flush_rolled(self) -> None:
         """Schedule a flush if segments were rolled since the last one.
@@ -526,22 +472,22 @@ class PartitionLog:
         The `os` policy does not flush on a roll. By now the kernel has written most of the data, so the flush competes
         less with appends.
         """
-        if self.unsynced.rolled and self.failure is None:
-            self._host.schedule_flush(self)
+        if self.pending_flush.rolled and self.failure is None:
+            self._context.schedule_flush(self)
 
     def flush_when_due(self) -> None:
         """Schedule a flush if `flush.ms` has elapsed."""
-        now = self._host.clock.monotonic()
-        if self.has_unflushed and self.failure is None and now - self.flush_asked >= self.config.flush_ms / 1000:
-            self.flush_asked = now
-            self._host.schedule_flush(self)
+        now = self._context.clock.monotonic()
+        if self.has_unflushed and self.failure is None and now - self.last_timed_flush >= self.config.flush_ms / 1000:
+            self.last_timed_flush = now
+            self._context.schedule_flush(self)
 
     def begin_flush(self) -> FlushWork:
         """Lease the files needed to flush everything appended so far."""
-        files = [segment.file for segment in self.unsynced.rolled]
+        files = [segment.file for segment in self.pending_flush.rolled]
         files.append(self.active.file)
-        work = self._flushing = FlushWork(self._host.filesystem, self.log_end_offset, files)
-        self.unsynced.hand_over(work, self.directory, self.names, self.epochs)
+        work = self._flushing = FlushWork(self._context.filesystem, self.log_end_offset, files)
+        self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
             work.add_last(partial(self.on_synced, self.log_end_offset))
         return work
@@ -555,10 +501,10 @@ class PartitionLog:
             return
         end_offset = work.end_offset
         if work.lacks_replacement:  # keep the recovery point, so that recovery rebuilds the epochs
-            self.unsynced.has_epoch = True
+            self.pending_flush.has_epoch = True
         else:
             self.flushed_offset = max(self.flushed_offset, end_offset)
-        if not self._host.syncs_appends or self.failure is not None:
+        if not self._context.syncs_appends or self.failure is not None:
             return
         if end_offset > self.high_watermark:
             self._advance_high_watermark(end_offset)
@@ -569,7 +515,7 @@ class PartitionLog:
     def fail_flush(self, error: BaseException) -> None:
         """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
         if self.failure is None:
-            mark_failed_flush(self._host.filesystem, self.directory, self.flushed_offset)
+            mark_failed_flush(self._context.filesystem, self.directory, self.flushed_offset)
         self.fail(KafkaStorageError(f"{self.partition}: flush failed: {error}"))
 
     def fail(self, failure: KafkaStorageError) -> None:
@@ -591,43 +537,11 @@ class PartitionLog:
             raise OffsetOutOfRange(
                 f"offset {offset} of {self.partition} is not in [{self.log_start_offset}, {self.log_end_offset}]"
             )
-        if offset >= limit.up_to_offset:
-            return _EMPTY_READ
-        if offset >= self.active.base_offset:
-            return self._read_from(self.active, offset, limit) or _EMPTY_READ
-        for segment in self._segments.holding(offset):
-            result = self._read_from(segment, offset, limit)
-            if result is not None:
-                result.is_behind = segment.next_offset < limit.up_to_offset
-                return result
-        return _EMPTY_READ
-
-    def _read_from(self, segment: Segment, offset: int, limit: ReadLimit) -> ReadResult | None:
-        """Read from one segment. Returns None if it has no batch at or above `offset`."""
-        found = segment.read(offset, limit)
-        if found is None:
-            return None
-        if found.is_first_batch_cut or not found.size_bytes:
-            return ReadResult((), 0, None if found.is_first_batch_cut else (), found.available_bytes)
-        span = self._span(segment.file, found.position, found.size_bytes)
-        aborted = self._aborted_in(segment, offset, found)
-        return ReadResult((span,), found.size_bytes, aborted, found.available_bytes)
-
-    def _span(self, file: SegmentFile, position: int, size_bytes: int) -> bytes | SegmentSpan:
-        if size_bytes < SPAN_FROM_BYTES:
-            return file.get().pread(size_bytes, position)
-        return SegmentSpan(file, position, size_bytes)
+        return read_segments(self._segments, offset, limit)
 
     def keep_warm(self, segment: Segment) -> None:
         """Register a segment whose indexes are about to be loaded. May evict another's."""
         self._segments.keep_warm(segment)
-
-    def _aborted_in(self, segment: Segment, offset: int, found: SegmentSlice) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that may overlap a read."""
-        if not self._segments.has_aborted:
-            return ()
-        bound = segment.upper_bound_offset(found.position + found.size_bytes)
-        return self.aborted_transactions(offset, segment.next_offset if bound is None else bound)
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
         """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
@@ -651,7 +565,8 @@ class PartitionLog:
     def _raise_start(self, offset: int) -> None:
         if offset > self.log_start_offset:
             self.log_start_offset = offset
-            if self.epochs.cut_start(offset):
+            self._context.notify_soon(self.partition)
+            if self.epochs.truncate_from_start(offset):
                 self._store_epochs()
 
     def take_oldest(self, count: int) -> list[Segment]:
@@ -666,7 +581,7 @@ class PartitionLog:
     def replace_segments(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
         """Replace consecutive inactive segments with compacted ones, or with none."""
         for segment in old:
-            self.unsynced.forget(segment)
+            self.pending_flush.forget(segment)
         self._segments.replace(old, new)
 
     def truncate_to(self, offset: int) -> None:
@@ -687,23 +602,24 @@ class PartitionLog:
         if self._flushing is not None:  # it must not cover records that reuse the truncated offsets
             self._flushing.end_offset = min(self._flushing.end_offset, self.log_end_offset)
         self.epochs.truncate_from_end(self.log_end_offset)
-        self._note_roll_limits()
+        self._context.notify_soon(self.partition)
+        self._roll_limits = RollLimits(self.active, self.config)
 
     def _drop_active(self) -> None:
         dropped = self._segments.drop_active()
         self.active = self._segments.active
-        self.unsynced.forget(dropped)
+        self.pending_flush.forget(dropped)
         for path in dropped.paths():
-            self._host.filesystem.remove(path)
+            self._context.filesystem.remove(path)
 
     # ---- closing
 
     def prepare_close(self) -> None:
         """Write the indexes and schedule a final flush. Raises `OSError`."""
         self.active.become_inactive()
-        self.unsynced.add_indexes(self._take_unsynced_indexes())
+        self.pending_flush.add_indexes(self._take_unsynced_indexes())
         if self.has_unflushed:
-            self._host.schedule_flush(self)
+            self._context.schedule_flush(self)
 
     def close(self) -> None:
         """Write the indexes and the producer snapshot, and close the files. The data must be flushed already.
@@ -716,9 +632,9 @@ class PartitionLog:
                 self.active.trim()
             self.store_snapshot()
             for path in self._take_unsynced_indexes():
-                self._host.filesystem.sync_file(path)
+                self._context.filesystem.sync_file(path)
             if self.active.txn_index.sync():
-                self._host.filesystem.sync_directory(self.directory)
+                self._context.filesystem.sync_directory(self.directory)
         for segment in self._segments.all:
             segment.retire()
 
@@ -727,7 +643,7 @@ class PartitionLog:
 
     def discard(self, error: KafkaError) -> None:
         """Close a log that is being deleted: fail pending appends and stop threads from renaming its files."""
-        self.names.give_up()
+        self.rename_lock.revoke()
         self.failure = KafkaStorageError(f"{self.partition} was deleted")
         self.settle_pending(error)
         self.retire()

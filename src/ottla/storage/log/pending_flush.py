@@ -8,13 +8,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ottla.storage.flush.flusher import FlushWork
-from ottla.storage.fs.rename_lock import DirectoryNames
+from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.segment import Segment
 
 
-class Unsynced:
-    __slots__ = ("_directories", "_files", "_has_names", "_has_written_epoch", "_indexes", "has_epoch", "rolled")
+class PendingFlush:
+    __slots__ = (
+        "_directories",
+        "_files",
+        "_has_written_epoch",
+        "_indexes",
+        "_is_directory_dirty",
+        "has_epoch",
+        "rolled",
+    )
 
     def __init__(self) -> None:
         self.rolled: list[Segment] = []
@@ -22,25 +30,24 @@ class Unsynced:
         self.has_epoch = False
         """True if the leader epoch checkpoint is out of date."""
         self._has_written_epoch = False
-        self._has_names = False
+        self._is_directory_dirty = False
         self._indexes: list[str] = []
         self._files: list[str] = []
         self._directories: list[str] = []
 
     def __bool__(self) -> bool:
-        return self._has_names or self.has_epoch or self._has_written_epoch or bool(self._indexes)
-
+        return self._is_directory_dirty or self.has_epoch or self._has_written_epoch or bool(self._indexes)
 
     def add_rolled(self, segment: Segment) -> None:
         self.rolled.append(segment)
-        self._has_names = True
+        self._is_directory_dirty = True
 
     def forget(self, segment: Segment) -> None:
         """Drop a deleted segment."""
         if segment in self.rolled:
             self.rolled.remove(segment)
 
-    def add_made(self, files: Sequence[str], directories: Sequence[str]) -> None:
+    def add_created(self, files: Sequence[str], directories: Sequence[str]) -> None:
         """Add new files, and directories with new entries."""
         self._files += [path for path in files if path not in self._files]
         self._directories += [path for path in directories if path not in self._directories]
@@ -48,9 +55,9 @@ class Unsynced:
     def add_indexes(self, paths: Sequence[str]) -> None:
         self._indexes += paths
 
-    def note_names(self) -> None:
+    def note_directory_change(self) -> None:
         """Record that the log's own directory has new entries."""
-        self._has_names = True
+        self._is_directory_dirty = True
 
     def note_written_epoch(self) -> None:
         """Record that the leader epoch checkpoint was written but not synced."""
@@ -62,18 +69,17 @@ class Unsynced:
         self._files = [_moved(path, old, new) for path in self._files]
         self._directories = [_moved(path, old, new) for path in self._directories]
 
-
-    def hand_over(self, work: FlushWork, directory: str, names: DirectoryNames, epochs: LeaderEpochs) -> None:
+    def drain_into(self, work: FlushWork, directory: str, lock: RenameLock, epochs: LeaderEpochs) -> None:
         """Move everything pending into `work`, which has already leased the rolled segments."""
-        if self._has_names:
+        if self._is_directory_dirty:
             work.add_side_files([path for segment in self.rolled for path in segment.take_side_paths()])
-            work.add_names((), [directory])
-            self._has_names = False
+            work.add_paths((), [directory])
+            self._is_directory_dirty = False
         self.rolled.clear()
-        work.add_names(self._files, self._directories)
+        work.add_paths(self._files, self._directories)
         self._files, self._directories = [], []
         if self.has_epoch or self._has_written_epoch:
-            work.add_replacement(names, epochs.path, epochs.encode())
+            work.add_replacement(lock, epochs.path, epochs.encode())
             self.has_epoch = self._has_written_epoch = False
         work.add_side_files(self._indexes)
         self._indexes = []

@@ -9,51 +9,51 @@ from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, Produ
 from ottla.storage.log.segment import Segment
 
 
-class ProducedAppend:
+class ProducerAppend:
     """Validates a batch or marker before the write and applies it afterwards."""
 
-    __slots__ = ("_batch", "_facts", "_is_control", "_marker")
+    __slots__ = ("_batch", "_is_control", "_marker", "_metadata")
 
-    def __init__(self, facts: BatchMetadata, batch: bytearray | memoryview, *, is_control: bool) -> None:
-        self._facts = facts
+    def __init__(self, metadata: BatchMetadata, batch: bytearray | memoryview, *, is_control: bool) -> None:
+        self._metadata = metadata
         self._batch = batch
         self._is_control = is_control
         self._marker: EndTransactionMarker | None = None
 
     def check(self, producers: ProducerStates, origin: AppendOrigin, transaction_version: int) -> ProducedBatch | None:
         if not self._is_control:
-            return producers.check(self._facts, origin)
+            return producers.check(self._metadata, origin)
         self._marker = marker_of(RecordBatch(self._batch))
         if self._marker is not None:
             producers.check_marker(
-                self._facts.producer_id, self._facts.producer_epoch, self._marker, transaction_version
+                self._metadata.producer_id, self._metadata.producer_epoch, self._marker, transaction_version
             )
         return None
 
-    def note_refused(self, producers: ProducerStates) -> None:
+    def note_failed_write(self, producers: ProducerStates) -> None:
         """Record that the write failed."""
         if not self._is_control:
-            producers.note_refused(self._facts)
+            producers.note_failed_write(self._metadata)
 
-    def learn(self, producers: ProducerStates, segment: Segment) -> None:
-        learn_batch(producers, segment, self._facts, self._marker, is_control=self._is_control)
+    def apply(self, producers: ProducerStates, segment: Segment) -> None:
+        apply_batch(producers, segment, self._metadata, self._marker, is_control=self._is_control)
 
 
-def learn_batch(
+def apply_batch(
     producers: ProducerStates,
     segment: Segment | None,
-    facts: BatchMetadata,
+    metadata: BatchMetadata,
     marker: EndTransactionMarker | None,
     *,
     is_control: bool,
 ) -> None:
     """Apply an appended batch to producer state, and add a transaction that it aborts to the segment's index."""
     if not is_control:
-        producers.update(facts)
+        producers.update(metadata)
         return
     if marker is None:
         return
-    completed = producers.end_txn(facts, marker)
+    completed = producers.end_txn(metadata, marker)
     if completed is not None:
         aborted = producers.complete(completed)
         if aborted is not None and segment is not None:

@@ -29,12 +29,12 @@ from ottla.errors import (
     OutOfOrderSequenceNumber,
     TransactionCoordinatorFenced,
 )
-from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP_MS, AppendOrigin
+from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_SEQUENCE, NO_TIMESTAMP_MS, AppendOrigin
 from ottla.records.control import ControlType, EndTransactionMarker
 from ottla.records.crc32c import crc32c
 from ottla.storage.log.txn_index import AbortedTxn
 
-REMEMBERED_BATCHES: Final = 5
+RETAINED_BATCHES: Final = 5
 MAX_SEQUENCE: Final = 2**31 - 1
 NO_COORDINATOR_EPOCH: Final = -1
 
@@ -128,7 +128,7 @@ class ProducerState:
         self.coordinator_epoch = NO_COORDINATOR_EPOCH
         self.last_timestamp_ms = NO_TIMESTAMP_MS
         self.current_txn_first_offset: int | None = None
-        self.batches: deque[ProducedBatch] = deque(maxlen=REMEMBERED_BATCHES)
+        self.batches: deque[ProducedBatch] = deque(maxlen=RETAINED_BATCHES)
 
     @property
     def last_sequence(self) -> int:
@@ -218,7 +218,9 @@ class ProducerStates:
         if origin is AppendOrigin.CLIENT:
             check_sequence(state, batch.producer_epoch, batch.base_sequence)
         if state.current_txn_first_offset is not None and not batch.is_transactional:
-            raise InvalidTxnState(f"producer {batch.producer_id} has an open transaction and sent a non-transactional batch")
+            raise InvalidTxnState(
+                f"producer {batch.producer_id} has an open transaction and sent a non-transactional batch"
+            )
         return None
 
     def check_marker(
@@ -249,7 +251,7 @@ class ProducerStates:
             state.current_txn_first_offset = batch.base_offset
             self._open_txns[batch.producer_id] = batch.base_offset
 
-    def note_refused(self, batch: BatchMetadata) -> None:
+    def note_failed_write(self, batch: BatchMetadata) -> None:
         """Register a producer whose first batch could not be written.
 
         An unknown producer may start at any sequence, so its second batch could otherwise overtake the first.
@@ -399,7 +401,3 @@ def _decode_entry(entry: tuple[int, int, int, int, int, int, int, int]) -> Produ
     if txn_offset >= 0:
         state.current_txn_first_offset = txn_offset
     return state
-
-
-def has_producer(producer_id: int) -> bool:
-    return producer_id > NO_PRODUCER_ID

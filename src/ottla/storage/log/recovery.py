@@ -21,8 +21,6 @@ Writers maintain these invariants, and recovery restores them:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -32,13 +30,13 @@ from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.records.control import marker_of
 from ottla.records.legacy import LegacyBatch
-from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, write_anew
+from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_append import learn_batch
+from ottla.storage.log.producer_append import apply_batch
 from ottla.storage.log.producer_state import BatchMetadata, CorruptSnapshot, ProducerStates, decode_snapshot
 from ottla.storage.log.segment import (
     CURRENT_MAGIC,
@@ -82,7 +80,7 @@ _ANY_OFFSETS: Final = OffsetBounds(_NEVER, _NEVER)
 
 
 def load_log(
-    host: LogHost,
+    context: LogContext,
     partition: TopicPartition,
     directory: str,
     config: LogConfig,
@@ -95,18 +93,22 @@ def load_log(
     A recovery thread must pass its own `open_files`; call `PartitionLog.share_files` afterwards.
     """
     try:
-        loader = _Loader(host, open_files or host.open_files, partition, directory, config, producer_expiration_ms)
+        loader = _Loader(
+            context, open_files or context.open_files, partition, directory, config, producer_expiration_ms
+        )
         return loader.load(point)
     except (OSError, KafkaError) as error:
         raise KafkaStorageError(f"{partition} in {directory} cannot be opened: {error}") from error
 
 
-def truncate_log(host: LogHost, log: PartitionLog, offset: int) -> None:
+def truncate_log(context: LogContext, log: PartitionLog, offset: int) -> None:
     """Truncate a log and its producer state to `offset`. Raises `KafkaStorageError`."""
     expiration_ms = log.producers.expiration_ms
     try:
         log.truncate_to(offset)
-        _Loader(host, host.open_files, log.partition, log.directory, log.config, expiration_ms).reload_producers(log)
+        _Loader(context, context.open_files, log.partition, log.directory, log.config, expiration_ms).reload_producers(
+            log
+        )
     except OSError as error:
         raise KafkaStorageError(f"{log.partition} cannot be truncated: {error}") from error
 
@@ -116,35 +118,35 @@ class _Loader:
 
     __slots__ = (
         "_config",
-        "_cut_bytes",
+        "_context",
         "_corrupt_txn_indexes",
         "_directory",
         "_epochs",
-        "_host",
         "_names",
         "_open_files",
         "_partition",
         "_producers",
         "_segments",
+        "_truncated_bytes",
     )
 
     def __init__(
         self,
-        host: LogHost,
+        context: LogContext,
         open_files: OpenFiles,
         partition: TopicPartition,
         directory: str,
         config: LogConfig,
         producer_expiration_ms: int,
     ) -> None:
-        self._host = host
+        self._context = context
         self._open_files = open_files
-        self._cut_bytes = 0
+        self._truncated_bytes = 0
         self._corrupt_txn_indexes: list[Segment] = []
         self._partition = partition
         self._directory = directory
         self._config = config
-        self._epochs = LeaderEpochs(host.filesystem, f"{directory}/{LEADER_EPOCHS}")
+        self._epochs = LeaderEpochs(context.filesystem, f"{directory}/{LEADER_EPOCHS}")
         self._producers = ProducerStates(producer_expiration_ms)
         self._names: set[str] = set()
         self._segments: list[Segment] = []
@@ -178,7 +180,7 @@ class _Loader:
         self._epochs.truncate_from_end(log_end_offset)
         self._remove_stray_snapshots(log_end_offset)
         log = PartitionLog(
-            self._host,
+            self._context,
             self._partition,
             self._directory,
             self._config,
@@ -188,23 +190,23 @@ class _Loader:
             epochs=self._epochs,
             producers=self._producers,
         )
-        log.cut_bytes = self._cut_bytes
+        log.truncated_bytes = self._truncated_bytes
         if is_reset:
-            log.unsynced.add_made((), self._parent_directories())
+            log.pending_flush.add_created((), self._parent_directories())
         return log
 
     def _find_segments(self) -> None:
         """Finish interrupted swaps, then list the segments and load their transaction indexes."""
-        self._names.update(finish_swaps(self._host.filesystem, self._directory))
+        self._names.update(finish_swaps(self._context.filesystem, self._directory))
         bases = sorted(int(name.removesuffix(LOG_SUFFIX)) for name in self._names if _is_segment(name))
         if MARK in self._names:
             paths = [
                 (base_offset, f"{self._directory}/{format_offset(base_offset)}{LOG_SUFFIX}") for base_offset in bases
             ]
-            write_anew(self._host.filesystem, self._directory, paths)
+            rewrite_unflushed(self._context.filesystem, self._directory, paths)
         for base_offset in bases:
             segment = self._new_segment(base_offset)
-            segment.attach(self._host.filesystem.size(segment.file.path))
+            segment.attach(self._context.filesystem.size(segment.file.path))
             if f"{format_offset(base_offset)}{TXN_INDEX_SUFFIX}" in self._names:
                 self._load_txn_index(segment)
             self._segments.append(segment)
@@ -224,9 +226,9 @@ class _Loader:
                 self._sync_indexes(segment)
 
     def _new_segment(self, base_offset: int) -> Segment:
-        host = self._host
-        segment = Segment(host.filesystem, self._open_files, self._directory, base_offset, self._config)
-        segment.created_ms = host.clock.wall_ms()
+        context = self._context
+        segment = Segment(context.filesystem, self._open_files, self._directory, base_offset, self._config)
+        segment.created_ms = context.clock.wall_ms()
         return segment
 
     def _load_txn_index(self, segment: Segment) -> None:
@@ -329,19 +331,19 @@ class _Loader:
             if offset > end:
                 continue
             try:
-                states = decode_snapshot(self._host.filesystem.read(path))
+                states = decode_snapshot(self._context.filesystem.read(path))
             except CorruptSnapshot as error:
                 _log.warning("deleting %s: %s", path, error)
-                self._host.filesystem.remove(path)
+                self._context.filesystem.remove(path)
                 self._names.discard(f"{format_offset(offset)}{SNAPSHOT_SUFFIX}")
                 continue
-            producers.load(states, self._host.clock.wall_ms())
+            producers.load(states, self._context.clock.wall_ms())
             return offset
         return 0
 
     def reload_producers(self, log: PartitionLog) -> None:
         """Rebuild the producer state of a truncated log."""
-        self._names.update(self._host.filesystem.list(self._directory))
+        self._names.update(self._context.filesystem.list(self._directory))
         self._segments = list(log.segments)
         self._remove_stray_snapshots(log.log_end_offset)
         log.producers.clear()
@@ -356,7 +358,7 @@ class _Loader:
         for offset in offsets:
             if offset > log_end_offset or offset not in kept:
                 name = f"{format_offset(offset)}{SNAPSHOT_SUFFIX}"
-                self._host.filesystem.remove(f"{self._directory}/{name}")
+                self._context.filesystem.remove(f"{self._directory}/{name}")
                 self._names.discard(name)
 
     def _replay(self, producers: ProducerStates, segment: Segment, from_offset: int, indexed: Segment | None) -> None:
@@ -364,7 +366,7 @@ class _Loader:
         file = segment.file.get()
         for span in segment.batches_from(segment.position_of(from_offset)):
             if span.magic >= CURRENT_MAGIC:
-                _learn(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
+                _apply_batch(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
 
     def _check_from(self, slot: int, recovery_point: int) -> None:
         """Validate the segments from `slot` on and truncate the log at the first invalid batch."""
@@ -376,18 +378,18 @@ class _Loader:
             removed = recover_segment(segment, self._producers, self._epochs, trusted)
             if removed:
                 dropped = self._segments[slot + index + 1 :]
-                self._cut_bytes = removed + sum(later.size_bytes for later in dropped)
+                self._truncated_bytes = removed + sum(later.size_bytes for later in dropped)
                 _log.warning(
                     "%s: truncated %d bytes; the log end offset is now %d",
                     self._partition,
-                    self._cut_bytes,
+                    self._truncated_bytes,
                     segment.next_offset,
                 )
                 self._remove(dropped)
                 del self._segments[slot + index + 1 :]
                 break
         if checked:
-            is_on_disk = not self._cut_bytes and self._segments[-1].next_offset <= recovery_point
+            is_on_disk = not self._truncated_bytes and self._segments[-1].next_offset <= recovery_point
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._epochs.store()
@@ -403,18 +405,18 @@ class _Loader:
             for segment in checked:
                 segment.file.get().sync()
         except OSError:
-            mark_failed_flush(self._host.filesystem, self._directory, checked[0].base_offset)
+            mark_failed_flush(self._context.filesystem, self._directory, checked[0].base_offset)
             raise
         for segment in checked:
             segment.txn_index.sync()
             self._sync_indexes(segment)
         for path in self._parent_directories():
-            self._host.filesystem.sync_directory(path)
+            self._context.filesystem.sync_directory(path)
 
     def _sync_indexes(self, segment: Segment) -> None:
         """Sync rebuilt indexes, which the next startup trusts."""
         for path in segment.take_unsynced_indexes():
-            self._host.filesystem.sync_file(path)
+            self._context.filesystem.sync_file(path)
 
     def _parent_directories(self) -> list[str]:
         """Return the partition's directory and its parent."""
@@ -432,7 +434,7 @@ class _Loader:
         for segment in segments:
             segment.retire()
             for path in segment.paths():
-                self._host.filesystem.remove(path)
+                self._context.filesystem.remove(path)
 
 
 def _end_above_index(segment: Segment) -> int:
@@ -451,7 +453,7 @@ def recover_segment(
     """
     size_bytes = segment.size_bytes
     file = segment.file.get()
-    segment.start_over()
+    segment.reset()
     segment.txn_index.clear()
     try:
         for span in walk_batches(file, 0, size_bytes):
@@ -460,7 +462,7 @@ def recover_segment(
             if batch is not None:
                 if batch.partition_leader_epoch > epochs.latest_epoch:
                     epochs.replay(batch.partition_leader_epoch, batch.base_offset)
-                _learn(producers, segment, batch)
+                _apply_batch(producers, segment, batch)
             segment.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
     except (KafkaError, ValueError) as error:
         _log.warning("%s%s: %s", segment.path, LOG_SUFFIX, error)
@@ -502,10 +504,10 @@ def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch 
     return batch
 
 
-def _learn(producers: ProducerStates, segment: Segment | None, batch: RecordBatch) -> None:
+def _apply_batch(producers: ProducerStates, segment: Segment | None, batch: RecordBatch) -> None:
     if not batch.has_producer_id:
         return
-    facts = BatchMetadata(
+    metadata = BatchMetadata(
         batch.producer_id,
         batch.producer_epoch,
         batch.base_sequence,
@@ -515,7 +517,7 @@ def _learn(producers: ProducerStates, segment: Segment | None, batch: RecordBatc
         batch.is_transactional,
     )
     marker = marker_of(batch) if batch.is_control else None
-    learn_batch(producers, segment, facts, marker, is_control=batch.is_control)
+    apply_batch(producers, segment, metadata, marker, is_control=batch.is_control)
 
 
 def _is_segment(name: str) -> bool:
@@ -528,32 +530,3 @@ def _is_snapshot(name: str) -> bool:
 
 def _is_offset(stem: str) -> bool:
     return stem.isascii() and stem.isdecimal() and int(stem) <= _NEVER
-
-
-class Recovered:
-    """The logs that are fit for use again, and why others are not."""
-
-    __slots__ = ("failures", "logs")
-
-    def __init__(self) -> None:
-        self.logs: dict[TopicPartition, PartitionLog] = {}
-        self.failures: dict[TopicPartition, KafkaError] = {}
-
-    def describe(self) -> str:
-        """Return what was repaired, in words."""
-        cut = [log.cut_bytes for log in self.logs.values() if log.cut_bytes]
-        return f"{sum(cut)} bytes cut from {len(cut)} of them, {len(self.failures)} cannot be used"
-
-
-def run_recoveries(jobs: Sequence[tuple[TopicPartition, Callable[[], PartitionLog]]], threads: int) -> Recovered:
-    """Run the jobs. A log that cannot be opened is noted and logged."""
-    recovered = Recovered()
-    with ThreadPoolExecutor(threads, thread_name_prefix="ottla-recovery") as pool:
-        futures = [(partition, pool.submit(job)) for partition, job in jobs]
-    for partition, future in futures:
-        try:
-            recovered.logs[partition] = future.result()
-        except KafkaError as error:
-            recovered.failures[partition] = error
-            _log.error("%s", error)
-    return recovered

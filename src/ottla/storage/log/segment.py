@@ -7,12 +7,12 @@ headers are scanned from the position that the offset index gives.
 from __future__ import annotations
 
 import struct
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from bisect import bisect_left
+from collections.abc import Iterator
 from typing import Final, final
 
 from ottla.config.log_config import LogConfig
-from ottla.engine import AbortedTransaction, ReadLimit
+from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
@@ -45,9 +45,6 @@ _HEADER_TO_MAGIC_BYTES: Final = 17
 _WALK_BYTES: Final = 8 * 1024
 _TAIL_BATCHES: Final = 256
 
-_WARM_SEGMENTS: Final = 4
-"""How many inactive segments of a log keep their indexes in memory."""
-
 
 @final
 class BatchSpan:
@@ -70,13 +67,13 @@ class BatchSpan:
 class SegmentSlice:
     """A byte range that begins at a batch and may end inside one. `available_bytes` ignores the size limit."""
 
-    __slots__ = ("available_bytes", "is_first_batch_cut", "position", "size_bytes")
+    __slots__ = ("available_bytes", "is_first_batch_partial", "position", "size_bytes")
 
-    def __init__(self, position: int, size_bytes: int, available_bytes: int, is_first_batch_cut: bool) -> None:
+    def __init__(self, position: int, size_bytes: int, available_bytes: int, is_first_batch_partial: bool) -> None:
         self.position = position
         self.size_bytes = size_bytes
         self.available_bytes = available_bytes
-        self.is_first_batch_cut = is_first_batch_cut
+        self.is_first_batch_partial = is_first_batch_partial
 
 
 def format_offset(offset: int) -> str:
@@ -100,7 +97,9 @@ def walk_batches(file: File, position: int, end: int) -> Iterator[BatchSpan]:
                 window = window.ljust(_WALK_HEAD.size, b"\0")
         base_offset, length, magic, last_offset_delta, max_timestamp_ms = _WALK_HEAD.unpack_from(window, at)
         if length < _MIN_LENGTH:
-            raise KafkaStorageError(f"invalid batch length {length} at position {position} (minimum {_MIN_LENGTH})")
+            raise KafkaStorageError(
+                f"invalid batch at position {position}: {length} bytes long (minimum {_MIN_LENGTH})"
+            )
         size_bytes = length + LOG_OVERHEAD_BYTES
         if position + size_bytes > end:
             return
@@ -206,18 +205,18 @@ class Segment:
         self.file.get().append(batch)
         self.note_batch(len(batch), last_offset, max_timestamp_ms)
 
-    def append_all(self, batches: list[memoryview | bytearray], facts: list[BatchMetadata]) -> None:
+    def append_all(self, batches: list[memoryview | bytearray], metadata: list[BatchMetadata]) -> None:
         """Append several batches with one write. The caller has checked that they fit.
 
         Raises `OSError`, in which case none is indexed.
         """
         self.file.get().append_all(batches)
         for at in range(len(batches)):
-            self.note_batch(len(batches[at]), facts[at].last_offset, facts[at].max_timestamp_ms)
+            self.note_batch(len(batches[at]), metadata[at].last_offset, metadata[at].max_timestamp_ms)
 
-    def has_index_room(self, batches: int) -> bool:
+    def has_index_capacity(self, batches: int) -> bool:
         """True if both indexes can take an entry for each of `batches`."""
-        return self.offset_index.room >= batches and self.time_index.room > batches
+        return self.offset_index.free_entries >= batches and self.time_index.free_entries > batches
 
     def note_batch(
         self, size_bytes: int, last_offset: int, max_timestamp_ms: int, *, beyond_limit: bool = False
@@ -288,17 +287,17 @@ class Segment:
         """Return the index files that need a sync, which the caller must then perform."""
         return self.offset_index.take_unsynced() + self.time_index.take_unsynced()
 
-    def take_names(self, ending: str = "") -> None:
+    def set_suffix(self, ending: str = "") -> None:
         """Use file names with this suffix from now on. The caller renames the files."""
         self.file.path = self.path + LOG_SUFFIX + ending
         self.offset_index.path = self.path + OFFSET_INDEX_SUFFIX + ending
         self.time_index.path = self.path + TIME_INDEX_SUFFIX + ending
         self.txn_index.path = self.path + TXN_INDEX_SUFFIX + ending
 
-    def take_directory(self, directory: str) -> None:
+    def set_directory(self, directory: str) -> None:
         """Use the files in another directory from now on."""
         self.path = f"{directory}/{format_offset(self.base_offset)}"
-        self.take_names()
+        self.set_suffix()
 
     def forget_tail(self) -> None:
         """Drop the in-memory positions of recent batches."""
@@ -312,7 +311,7 @@ class Segment:
         self.size_bytes = size_bytes
         self._has_indexes = False
 
-    def start_over(self) -> None:
+    def reset(self) -> None:
         """Reset the in-memory state to empty, so that `note_batch` can rebuild the indexes."""
         self._has_indexes = True
         self.offset_index.clear()
@@ -378,7 +377,7 @@ class Segment:
     def _rebuild_indexes(self) -> None:
         """Rebuild the indexes from the batch headers."""
         size_bytes, next_offset = self.size_bytes, self.next_offset
-        self.start_over()
+        self.reset()
         for span in walk_batches(self.file.get(), 0, size_bytes):
             if span.last_offset < self.next_offset:  # corruption that the CRC misses; index offsets must increase
                 self.size_bytes += span.size_bytes
@@ -463,10 +462,10 @@ class Segment:
             return None
         available = max(self.position_of(limit.up_to_offset) - first.position, 0)
         if available <= max_bytes:
-            return SegmentSlice(first.position, available, available, is_first_batch_cut=False)
+            return SegmentSlice(first.position, available, available, is_first_batch_partial=False)
         size_bytes = max(max_bytes, first.size_bytes) if limit.at_least_one_batch else max_bytes
         is_cut = 0 < size_bytes < first.size_bytes
-        return SegmentSlice(first.position, min(size_bytes, available), available, is_first_batch_cut=is_cut)
+        return SegmentSlice(first.position, min(size_bytes, available), available, is_first_batch_partial=is_cut)
 
     def upper_bound_offset(self, position: int) -> int | None:
         """Return an upper bound for the offsets before `position`, or None if the index has none."""
@@ -497,86 +496,3 @@ class Segment:
         self._bytes_since_index_entry = 0
         if not size_bytes:
             self.rolling_timestamp_ms = None
-
-
-class SegmentList:
-    __slots__ = ("_bases", "_warm", "all")
-
-    def __init__(self, segments: list[Segment]) -> None:
-        self.all = segments
-        """Read-only for callers."""
-        self._bases = [segment.base_offset for segment in segments]
-        self._warm: list[Segment] = []
-
-    @property
-    def active(self) -> Segment:
-        return self.all[-1]
-
-    @property
-    def size_bytes(self) -> int:
-        return sum(segment.size_bytes for segment in self.all)
-
-
-    def holding(self, offset: int) -> Iterator[Segment]:
-        """Yield the segment that contains `offset` and all later ones."""
-        if offset >= self._bases[-1]:
-            yield self.active
-            return
-        for slot in range(self._slot(offset), len(self.all)):
-            segment = self.all[slot]
-            self.keep_warm(segment)
-            yield segment
-
-    def _slot(self, offset: int) -> int:
-        return max(bisect_right(self._bases, offset) - 1, 0)
-
-    def keep_warm(self, segment: Segment) -> None:
-        """Register a segment whose indexes are about to be loaded, evicting the oldest loaded ones."""
-        active = self.active
-        if segment.has_indexes or segment is active:
-            return
-        if len(self._warm) >= _WARM_SEGMENTS:
-            coldest = self._warm.pop(0)
-            if coldest is not active:
-                coldest.unload_indexes()
-        self._warm.append(segment)
-
-    @property
-    def has_aborted(self) -> bool:
-        """True if any segment has an aborted transaction."""
-        return any(len(segment.txn_index) for segment in self.all)
-
-    def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
-        aborted: list[AbortedTransaction] = []
-        for slot in range(self._slot(first_offset), len(self.all)):
-            collected = self.all[slot].txn_index.collect(first_offset, up_to_offset)
-            aborted += [AbortedTransaction(txn.producer_id, txn.first_offset) for txn in collected.aborted]
-            if collected.is_complete:
-                break
-        return aborted
-
-
-    def add(self, segment: Segment) -> None:
-        """Add a new active segment."""
-        self.all.append(segment)
-        self._bases.append(segment.base_offset)
-
-    def drop_active(self) -> Segment:
-        """Remove the active segment; its predecessor becomes active."""
-        self._bases.pop()
-        return self._retire(self.all.pop())
-
-    def replace(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
-        """Replace consecutive segments with `new`, which may be empty."""
-        first = self.all.index(old[0])
-        self.all[first : first + len(old)] = new
-        self._bases[:] = [segment.base_offset for segment in self.all]
-        for segment in old:
-            self._retire(segment)
-
-    def _retire(self, segment: Segment) -> Segment:
-        if segment in self._warm:
-            self._warm.remove(segment)
-        segment.retire()
-        return segment

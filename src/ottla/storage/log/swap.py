@@ -39,7 +39,7 @@ INDEX_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFI
 _UNFINISHED_SUFFIXES: Final = (DELETED_SUFFIX, CLEANED_SUFFIX, ".tmp")
 
 
-def announce_swap(filesystem: FileSystem, directory: str, base_offset: int) -> None:
+def commit_swap(filesystem: FileSystem, directory: str, base_offset: int) -> None:
     """Step 2: `.cleaned` to `.swap`. The files must be synced. Raises `OSError`."""
     path = f"{directory}/{format_offset(base_offset)}"
     for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
@@ -48,14 +48,14 @@ def announce_swap(filesystem: FileSystem, directory: str, base_offset: int) -> N
     filesystem.sync_directory(directory)
 
 
-def withdraw(filesystem: FileSystem, directory: str, bases: Sequence[int]) -> None:
+def abort_swap(filesystem: FileSystem, directory: str, bases: Sequence[int]) -> None:
     """Delete the `.cleaned` files of an aborted swap. Raises `OSError`."""
     for base_offset in bases:
         for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
             filesystem.remove(f"{directory}/{format_offset(base_offset)}{suffix}{CLEANED_SUFFIX}")
 
 
-def put_originals_aside(filesystem: FileSystem, directory: str, bases: Sequence[int], base_offset: int) -> list[str]:
+def mark_originals_deleted(filesystem: FileSystem, directory: str, bases: Sequence[int], base_offset: int) -> list[str]:
     """Step 3. Returns the `.deleted` paths. Raises `OSError`.
 
     Producer snapshots are deleted with their segments, except the one at the new segment's base offset.
@@ -99,7 +99,7 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
     for base_offset, end in zip(swaps, ends, strict=True):
         replaced = [base for base in _offsets(names, LOG_SUFFIX) if base_offset <= base < max(end, base_offset + 1)]
         _log.warning("%s: completing the interrupted swap of segment %d", directory, base_offset)
-        for path in put_originals_aside(filesystem, directory, replaced, base_offset):
+        for path in mark_originals_deleted(filesystem, directory, replaced, base_offset):
             filesystem.remove(path)
         complete_swap(filesystem, directory, base_offset)
     if swaps:

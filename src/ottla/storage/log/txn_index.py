@@ -103,14 +103,14 @@ class TransactionIndex:
             if version > _VERSION or version < 0:
                 raise CorruptIndex(f"{self.path} has unsupported version {version} (expected {_VERSION})")
             self._entries.append(AbortedTxn(producer_id, first_offset, last_offset, last_stable_offset))
-        self.check_sane()
+        self.sanity_check()
 
-    def check_sane(self) -> None:
+    def sanity_check(self) -> None:
         """Raise `CorruptIndex` for a transaction that ends before the segment begins, or before it began."""
         for aborted in self._entries:
             if aborted.last_offset < self._start_offset or aborted.last_offset <= aborted.first_offset:
                 raise CorruptIndex(
-                    f"{self.path} has an invalid transaction from offset {aborted.first_offset} to {aborted.last_offset}"
+                    f"{self.path} has an invalid transaction from {aborted.first_offset} to {aborted.last_offset}"
                 )
 
     def _store(self) -> None:

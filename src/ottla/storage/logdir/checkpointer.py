@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ottla.model import TopicPartition
-from ottla.storage.background_tasks import Background
+from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ class Checkpointer:
 
     __slots__ = ("_background", "_collect", "_is_requested", "_is_running", "_written")
 
-    def __init__(self, collect: Callable[[], Sequence[Checkpoint]], background: Background) -> None:
+    def __init__(self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks) -> None:
         self._collect = collect
         self._background = background
         self._written: dict[tuple[str, str], dict[TopicPartition, int]] = {}

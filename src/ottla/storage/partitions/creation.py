@@ -11,8 +11,8 @@ from typing import Final
 
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.storage.log.context import LogHost
-from ottla.storage.partitions.registry import Places
+from ottla.storage.log.context import LogContext
+from ottla.storage.partitions.registry import PartitionRegistry
 
 AT_ONCE: Final = 32
 """The number of directories created synchronously."""
@@ -21,14 +21,14 @@ SLICE_SECONDS: Final = 0.01
 _log = logging.getLogger(__name__)
 
 
-class Making:
+class DirectoryCreator:
     """The queue of partitions that have no directory yet."""
 
-    __slots__ = ("_host", "_created", "_places", "_waiting")
+    __slots__ = ("_context", "_created", "_registry", "_waiting")
 
-    def __init__(self, places: Places, host: LogHost) -> None:
-        self._places = places
-        self._host = host
+    def __init__(self, registry: PartitionRegistry, context: LogContext) -> None:
+        self._registry = registry
+        self._context = context
         self._waiting: dict[TopicPartition, None] = {}  # a dict as an ordered set
         self._created = 0  # since the queue was last empty
 
@@ -37,28 +37,28 @@ class Making:
         if self._created < AT_ONCE:
             self._created += 1
             if self._created == AT_ONCE:
-                self._host.offload.call_soon(self._run_slice)
-            self._places.make(partition)
+                self._context.offload.call_soon(self._run_slice)
+            self._registry.ensure_created(partition)
         else:
             self._waiting[partition] = None
 
     def _run_slice(self) -> None:
         """Create queued directories for one time slice."""
-        ends = self._host.clock.monotonic() + SLICE_SECONDS
+        ends = self._context.clock.monotonic() + SLICE_SECONDS
         try:
-            while self._waiting and self._host.clock.monotonic() < ends:
+            while self._waiting and self._context.clock.monotonic() < ends:
                 partition = next(iter(self._waiting))
                 del self._waiting[partition]
                 self._create(partition)
         finally:
             if self._waiting:
-                self._host.offload.call_soon(self._run_slice)
+                self._context.offload.call_soon(self._run_slice)
             else:
                 self._created = 0
 
     def _create(self, partition: TopicPartition) -> None:
         try:
-            self._places.make(partition)
+            self._registry.ensure_created(partition)
         except UnknownTopicOrPartition:  # it was deleted meanwhile
             pass
         except OSError as error:  # retried when the log is opened

@@ -41,18 +41,18 @@ from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDire
 
 _log = logging.getLogger(__name__)
 
-PIECE_BYTES: Final = 4 * 1024 * 1024
+CHUNK_BYTES: Final = 4 * 1024 * 1024
 """The maximum size of one copy step."""
 REMAINDER_BYTES: Final = 256 * 1024
 """The maximum remainder that is copied on the event loop during the switch."""
-WHOLE_MARK: Final = "moved.tmp"
+COMPLETE_MARKER: Final = "moved.tmp"
 """Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 SIDE_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 ACTIVE_SIDE_SUFFIXES: Final = (TXN_INDEX_SUFFIX, SNAPSHOT_SUFFIX)
 """The other indexes of an active segment are in memory."""
 
 
-class Piece(NamedTuple):
+class Chunk(NamedTuple):
     """A byte range of a segment. `is_last` means that it completes an inactive segment."""
 
     file: SegmentFile
@@ -66,7 +66,7 @@ class Piece(NamedTuple):
 class FutureLog:
     """A future log and its progress. `copy` runs on a thread, everything else on the event loop."""
 
-    __slots__ = ("_filesystem", "_sizes", "_complete", "path")
+    __slots__ = ("_complete", "_filesystem", "_sizes", "path")
 
     def __init__(self, filesystem: FileSystem, path: str) -> None:
         self.path = path
@@ -88,7 +88,7 @@ class FutureLog:
                 return log.log_end_offset - (segment.base_offset if reached is None else reached)
         return 0
 
-    def take_up(self, log: PartitionLog) -> None:
+    def resume(self, log: PartitionLog) -> None:
         """Resume an interrupted copy, or restart it if its segments differ, as Kafka's do. Raises `OSError`."""
         segments = {segment.base_offset: segment for segment in log.segments[:-1]}
         found = segment_bases(self._filesystem, self.path)
@@ -105,7 +105,7 @@ class FutureLog:
             if base_offset not in self._complete:
                 self._drop(base_offset)
 
-    def next_piece(self, segments: Sequence[Segment], limit_bytes: int) -> Piece | None:
+    def next_chunk(self, segments: Sequence[Segment], limit_bytes: int) -> Chunk | None:
         """Return the next range to copy, or None if only a small part of the active segment remains."""
         active = segments[-1]
         for segment in segments:
@@ -119,25 +119,25 @@ class FutureLog:
                 return None
             is_last = segment is not active and left <= limit_bytes
             size_bytes = min(left, limit_bytes)
-            return Piece(segment.file, segment.path, segment.base_offset, position, size_bytes, is_last)
+            return Chunk(segment.file, segment.path, segment.base_offset, position, size_bytes, is_last)
         return None
 
-    def copy(self, piece: Piece, source: File) -> None:
+    def copy(self, chunk: Chunk, source: File) -> None:
         """Copy a range, and sync the segment if that completes it. Raises `OSError`, `KafkaStorageError`."""
-        path = self._file(piece.base_offset, LOG_SUFFIX)
-        if not piece.position:
+        path = self._file(chunk.base_offset, LOG_SUFFIX)
+        if not chunk.position:
             self._filesystem.remove(path)
-        self._append(path, piece.position, source.pread(piece.size_bytes, piece.position), piece.size_bytes)
-        if piece.is_last:
+        self._append(path, chunk.position, source.pread(chunk.size_bytes, chunk.position), chunk.size_bytes)
+        if chunk.is_last:
             self._filesystem.sync_file(path)
-            self._copy_side_files(piece.path, piece.base_offset, SIDE_SUFFIXES)
+            self._copy_side_files(chunk.path, chunk.base_offset, SIDE_SUFFIXES)
             self._filesystem.sync_directory(self.path)
 
-    def note(self, piece: Piece) -> None:
+    def note(self, chunk: Chunk) -> None:
         """Record that a range was copied."""
-        self._sizes[piece.base_offset] = piece.position + piece.size_bytes
-        if piece.is_last:
-            self._complete.add(piece.base_offset)
+        self._sizes[chunk.base_offset] = chunk.position + chunk.size_bytes
+        if chunk.is_last:
+            self._complete.add(chunk.base_offset)
 
     def finish(self, log: PartitionLog) -> None:
         """Copy the remainder and drop segments that the log has deleted. Raises the same errors as `copy`."""
@@ -162,9 +162,7 @@ class FutureLog:
 
     def _append(self, path: str, position: int, data: bytes, size_bytes: int) -> None:
         if len(data) != size_bytes:
-            raise KafkaStorageError(
-                f"cannot copy to {path}: read {len(data)} bytes (expected {size_bytes})"
-            )
+            raise KafkaStorageError(f"cannot copy to {path}: read {len(data)} bytes (expected {size_bytes})")
         target = self._filesystem.open(path, create=True)
         try:
             if target.size() != position:
@@ -201,7 +199,7 @@ class FoundFuture(NamedTuple):
     path: str
 
 
-def settle_futures(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> list[FoundFuture]:
+def recover_futures(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> list[FoundFuture]:
     """Promote future logs that are ahead of their originals, discard obsolete ones, and return those to resume.
 
     An incomplete one without an original is left alone, as the original may be on an unmounted disk. Raises `OSError`,
@@ -222,10 +220,10 @@ def _recover(filesystem: FileSystem, futures: list[FoundFuture], source: LogDire
     """Resolve one partition's future logs. Returns the one to resume, if any."""
 
     def rank(future: FoundFuture) -> tuple[bool, int]:
-        return filesystem.exists(f"{future.path}/{WHOLE_MARK}"), find_log_end(filesystem, future.path)
+        return filesystem.exists(f"{future.path}/{COMPLETE_MARKER}"), find_log_end(filesystem, future.path)
 
     *others, best = sorted(futures, key=rank)
-    if source is None and not filesystem.exists(f"{best.path}/{WHOLE_MARK}"):
+    if source is None and not filesystem.exists(f"{best.path}/{COMPLETE_MARKER}"):
         _log.warning("ignoring %s: it is incomplete and its original log is missing", best.path)
         return None
     is_obsolete = source is best.directory

@@ -28,7 +28,7 @@ _NAME: Final = rf".*-(?P<partition>[0-9]+)\.(?P<id>[0-9a-f]{{32}}){DELETE_SUFFIX
 _log = logging.getLogger(__name__)
 
 
-class Place:
+class PartitionLocation:
     """A partition's log directory and state. The offsets come from the checkpoints until the log is opened."""
 
     __slots__ = (
@@ -36,11 +36,11 @@ class Place:
         "directory",
         "has_old_segments",
         "is_clean",
-        "is_from_jafka",
-        "is_looked_at",
-        "is_made",
+        "is_created",
+        "is_failure_logged",
+        "is_foreign",
         "is_new",
-        "is_told_of",
+        "is_scanned",
         "log_start_offset",
         "recovery_point",
         "topic_id",
@@ -52,22 +52,27 @@ class Place:
         self.config = config
         self.is_clean = True
         self.is_new = False
-        self.is_made = True
+        self.is_created = True
         """False while the directory is waiting to be created; see `creation`."""
-        self.is_from_jafka = False
+        self.is_foreign = False
         """True for a log written by another server (Jafka) that has no topic yet."""
-        self.is_told_of = False
+        self.is_failure_logged = False
         """True once a failure to open the log was logged."""
-        self.is_looked_at = False
+        self.is_scanned = False
         self.has_old_segments = False
         """True if the log had more than one segment at startup. Valid once `is_scanned`."""
         self.recovery_point = 0
         self.log_start_offset = 0
 
+    @property
+    def has_kafka_format(self) -> bool:
+        """False if the log belongs to another `LogFormat`."""
+        return not self.config.is_jafka
+
 
 def collect_checkpoints(
     directories: Sequence[LogDirectory],
-    places: Mapping[TopicPartition, Place],
+    locations: Mapping[TopicPartition, PartitionLocation],
     logs: Mapping[TopicPartition, PartitionLog],
     destination_of: Callable[[TopicPartition], LogDirectory | None],
 ) -> list[Checkpoint]:
@@ -77,19 +82,19 @@ def collect_checkpoints(
         recovery_points: dict[TopicPartition, int] = {}
         log_start_offsets: dict[TopicPartition, int] = {}
         high_watermarks: dict[TopicPartition, int] = {}
-        for partition, place in places.items():
-            is_here = place.directory is directory
+        for partition, location in locations.items():
+            is_here = location.directory is directory
             if not is_here and destination_of(partition) is not directory:
                 continue
             log = logs.get(partition)
             if log is not None:
-                place.recovery_point = log.flushed_offset
-                place.log_start_offset = log.log_start_offset if log.is_start_within_segment else 0
-            if place.log_start_offset:
-                log_start_offsets[partition] = place.log_start_offset
+                location.recovery_point = log.flushed_offset
+                location.log_start_offset = log.log_start_offset if log.is_start_within_segment else 0
+            if location.log_start_offset:
+                log_start_offsets[partition] = location.log_start_offset
             if is_here:
-                recovery_points[partition] = place.recovery_point
-                high_watermarks[partition] = place.recovery_point if log is None else log.high_watermark
+                recovery_points[partition] = location.recovery_point
+                high_watermarks[partition] = location.recovery_point if log is None else log.high_watermark
         checkpoints += [
             Checkpoint(directory, RECOVERY_POINTS, recovery_points),
             Checkpoint(directory, LOG_START_OFFSETS, log_start_offsets),
@@ -121,7 +126,7 @@ def read_discarded(filesystem: FileSystem, path: str) -> DiscardedPartition | No
     return DiscardedPartition(topic_id, int(match["partition"]))
 
 
-class PlaceFinder:
+class PartitionScanner:
     """Scans one log directory. Topic settings are not known yet, so the broker's defaults apply."""
 
     __slots__ = ("_config", "_directory", "_filesystem", "_log_start_offsets", "_recovery_points")
@@ -134,22 +139,22 @@ class PlaceFinder:
         self._recovery_points = _read_recovery_points(directory)
         self._log_start_offsets = directory.read_log_start_offsets()
 
-    def find_all(self) -> Iterator[tuple[TopicPartition, Place]]:
+    def find_all(self) -> Iterator[tuple[TopicPartition, PartitionLocation]]:
         """Yield every partition that has a directory here. Raises `DirectoryError`."""
         for partition in self._directory.partitions():
             yield partition, self.find(partition)
 
-    def find(self, partition: TopicPartition) -> Place:
+    def find(self, partition: TopicPartition) -> PartitionLocation:
         """Return the location of a partition in this directory."""
         directory = self._directory
-        place = Place(directory, self._read_topic_id(partition), self._config)
-        place.is_clean = directory.was_clean
-        place.recovery_point = self._recovery_points.get(partition, 0)
-        place.log_start_offset = self._log_start_offsets.get(partition, 0)
-        if place.topic_id == ZERO_TOPIC_ID and directory.is_from_jafka(str(partition)):
-            place.config = self._config._replace(ottla_format=JAFKA_FORMAT)
-            place.is_clean, place.is_from_jafka = False, True
-        return place
+        location = PartitionLocation(directory, self._read_topic_id(partition), self._config)
+        location.is_clean = directory.was_clean
+        location.recovery_point = self._recovery_points.get(partition, 0)
+        location.log_start_offset = self._log_start_offsets.get(partition, 0)
+        if location.topic_id == ZERO_TOPIC_ID and directory.is_from_jafka(str(partition)):
+            location.config = self._config._replace(ottla_format=JAFKA_FORMAT)
+            location.is_clean, location.is_foreign = False, True
+        return location
 
     def _read_topic_id(self, partition: TopicPartition) -> TopicId:
         """Read `partition.metadata`; a missing or corrupt one is the zero id, which `LogManager.create` replaces."""

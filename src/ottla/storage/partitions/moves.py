@@ -22,17 +22,17 @@ from ottla.engine import FutureLogInfo
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TopicId, TopicPartition
 from ottla.random_ids import random_uuid
-from ottla.storage.background_tasks import Background
+from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
-from ottla.storage.fs.delayed_delete import Trash
+from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.fs.rename_lock import DirectoryNames
-from ottla.storage.log.context import LogHost
+from ottla.storage.fs.rename_lock import RenameLock
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
-from ottla.storage.partitions.future_log import PIECE_BYTES, WHOLE_MARK, FoundFuture, FutureLog, Piece
+from ottla.storage.partitions.future_log import CHUNK_BYTES, COMPLETE_MARKER, Chunk, FoundFuture, FutureLog
 
 _log = logging.getLogger(__name__)
 
@@ -67,9 +67,9 @@ class Move:
         "is_over",
         "is_switched",
         "log",
-        "names",
         "next_destination",
         "partition",
+        "rename_lock",
         "source",
         "topic_id",
     )
@@ -82,7 +82,7 @@ class Move:
         self.destination = destination
         self.next_destination: LogDirectory | None = None
         """A new destination, requested after the switch."""
-        self.names = DirectoryNames()
+        self.rename_lock = RenameLock()
         """Guards the rename of the original, whose name a recreated topic may have taken."""
         self.is_switched = False
         """True once the log uses the future log's files."""
@@ -107,13 +107,24 @@ class Move:
 class LogMoves:
     """The moves of one manager's logs. All methods run on the event loop."""
 
-    __slots__ = ("_background", "_bytes_per_second", "_host", "_logs", "_moves", "_on_moved", "_timers", "_trash")
+    __slots__ = (
+        "_background",
+        "_bytes_per_second",
+        "_context",
+        "_deletions",
+        "_logs",
+        "_moves",
+        "_on_moved",
+        "_timers",
+    )
 
-    def __init__(self, logs: MovedLogs, host: LogHost, background: Background, trash: Trash) -> None:
+    def __init__(
+        self, logs: MovedLogs, context: LogContext, background: BackgroundTasks, deletions: DeletionQueue
+    ) -> None:
         self._logs = logs
-        self._host = host
+        self._context = context
         self._background = background
-        self._trash = trash
+        self._deletions = deletions
         self._timers: Timers | None = None
         self._bytes_per_second = 0.0
         self._moves: dict[TopicPartition, Move] = {}
@@ -167,8 +178,8 @@ class LogMoves:
         path = destination.future_path(partition, random_uuid())
         move = self._new_move(partition, destination)
         try:
-            self._host.filesystem.make_directory(path)
-            self._start(move, FutureLog(self._host.filesystem, path))
+            self._context.filesystem.make_directory(path)
+            self._start(move, FutureLog(self._context.filesystem, path))
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot move to {destination.path}: {error}") from error
 
@@ -177,9 +188,9 @@ class LogMoves:
         move = self._moves.get(partition)
         if move is not None:
             self._cancel(move)
-            move.names.give_up()
+            move.rename_lock.revoke()
             if move.is_switched:
-                self._trash.add([move.discarded_original], move.log.config.file_delete_delay_ms)
+                self._deletions.add([move.discarded_original], move.log.config.file_delete_delay_ms)
 
     # ---- copying
 
@@ -191,17 +202,17 @@ class LogMoves:
 
     def _resume(self, found: FoundFuture) -> None:
         move = self._new_move(found.partition, found.directory)
-        future = FutureLog(self._host.filesystem, found.path)
-        future.take_up(move.log)
+        future = FutureLog(self._context.filesystem, found.path)
+        future.resume(move.log)
         self._start(move, future)
 
     def _start(self, move: Move, future: FutureLog) -> None:
         """Begin to copy. Raises `OSError`."""
         assert self._timers is not None, "start() was not called"
         metadata = format_partition_metadata(move.topic_id).encode()
-        self._host.filesystem.replace(f"{future.path}/{PARTITION_METADATA}", metadata, durable=False)
+        self._context.filesystem.replace(f"{future.path}/{PARTITION_METADATA}", metadata, durable=False)
         _log.info("moving %s from %s to %s", move.partition, move.source.path, move.destination.path)
-        move.start(future, self._host.clock.monotonic())
+        move.start(future, self._context.clock.monotonic())
         self._moves[move.partition] = move
         self._continue(move)
 
@@ -212,35 +223,35 @@ class LogMoves:
         elif log.is_compacting:  # the cleaner stops when it sees the move
             self._after(PAUSE_SECONDS, move, self._continue)
         else:
-            limit = max(min(int(self._bytes_per_second * PACE_SECONDS), PIECE_BYTES), MIN_CHUNK_BYTES)
-            piece = move.future.next_piece(log.segments, limit)
-            if piece is None:
+            limit = max(min(int(self._bytes_per_second * PACE_SECONDS), CHUNK_BYTES), MIN_CHUNK_BYTES)
+            chunk = move.future.next_chunk(log.segments, limit)
+            if chunk is None:
                 self._switch(move)
             else:
-                self._copy(move, piece)
+                self._copy(move, chunk)
 
-    def _copy(self, move: Move, piece: Piece) -> None:
+    def _copy(self, move: Move, chunk: Chunk) -> None:
         try:
-            source = piece.file.lease()
+            source = chunk.file.lease()
         except OSError as error:
             self._abort(move, error)
             return
-        self._background.submit(partial(move.future.copy, piece, source), partial(self._on_copied, move, piece))
+        self._background.submit(partial(move.future.copy, chunk, source), partial(self._on_copied, move, chunk))
 
-    def _on_copied(self, move: Move, piece: Piece, error: BaseException | None) -> None:
-        piece.file.release()
+    def _on_copied(self, move: Move, chunk: Chunk, error: BaseException | None) -> None:
+        chunk.file.release()
         if move.is_over or self._background.is_stopping:
             return
         if error is not None:
             self._abort(move, error)
             return
-        move.future.note(piece)
-        move.copied_bytes += piece.size_bytes
+        move.future.note(chunk)
+        move.copied_bytes += chunk.size_bytes
         self._throttle(move)
 
     def _throttle(self, move: Move) -> None:
         """Continue when the throttle, which can change meanwhile, allows."""
-        elapsed = self._host.clock.monotonic() - move.began
+        elapsed = self._context.clock.monotonic() - move.began
         if move.copied_bytes <= (elapsed + PACE_SECONDS) * self._bytes_per_second:
             self._continue(move)
         else:
@@ -253,7 +264,7 @@ class LogMoves:
             if not move.is_over and not self._background.is_stopping:
                 step(move)
 
-        self._timers.call_at(self._host.clock.monotonic() + seconds, run_step)
+        self._timers.call_at(self._context.clock.monotonic() + seconds, run_step)
 
     # ---- completion
 
@@ -266,7 +277,7 @@ class LogMoves:
             self._abort(move, error)
             return
         move.log.move_to(move.future.path)
-        move.log.unsynced.add_made([f"{move.future.path}/{PARTITION_METADATA}"], [move.destination.path])
+        move.log.pending_flush.add_created([f"{move.future.path}/{PARTITION_METADATA}"], [move.destination.path])
         move.is_switched = True
         meta = move.destination.meta
         if self._on_moved is not None and meta is not None and meta.directory_id is not None:
@@ -275,7 +286,7 @@ class LogMoves:
 
     def _after_flush(self, move: Move, flush: FlushWork | None, step: Callable[[Move], None]) -> None:
         """Run `step` once `flush` no longer accesses files by path."""
-        if flush is None or not flush.uses_names or move.log.flushing is not flush:
+        if flush is None or not flush.uses_paths or move.log.flushing is not flush:
             step(move)
         else:
             self._after(PAUSE_SECONDS, move, lambda move: self._after_flush(move, flush, step))
@@ -283,7 +294,7 @@ class LogMoves:
     def _commit(self, move: Move) -> None:
         """Sync the future log, then rename the original for deletion."""
         paths = move.future.unsynced_paths(move.log)
-        work = partial(_commit_files, self._host.filesystem, move, paths)
+        work = partial(_commit_files, self._context.filesystem, move, paths)
         self._background.submit(work, partial(self._on_committed, move))
 
     def _on_committed(self, move: Move, error: BaseException | None) -> None:
@@ -297,28 +308,28 @@ class LogMoves:
 
     def _complete(self, move: Move) -> None:
         flush = move.log.flushing
-        if flush is not None and flush.uses_names:
+        if flush is not None and flush.uses_paths:
             self._after(PAUSE_SECONDS, move, self._complete)
             return
         path = move.destination.partition_path(move.partition)
         try:
-            self._host.filesystem.rename(move.future.path, path)
-            self._host.filesystem.remove(f"{path}/{WHOLE_MARK}")
+            self._context.filesystem.rename(move.future.path, path)
+            self._context.filesystem.remove(f"{path}/{COMPLETE_MARKER}")
         except OSError as error:
             self._end(move)
             move.log.fail(KafkaStorageError(f"{move.partition} cannot be renamed in its new directory: {error}"))
             return
         log = move.log
         log.rename_to(path)
-        log.unsynced.add_made((), [move.destination.path])
+        log.pending_flush.add_created((), [move.destination.path])
         self._end(move)
-        self._trash.add([move.discarded_original], log.config.file_delete_delay_ms)
+        self._deletions.add([move.discarded_original], log.config.file_delete_delay_ms)
         self._logs.note_moved(move.partition, move.destination)
         _log.info(
             "%s has moved to %s in %.1f s",
             move.partition,
             move.destination.path,
-            self._host.clock.monotonic() - move.began,
+            self._context.clock.monotonic() - move.began,
         )
         if move.next_destination is not None:
             self.begin(move.partition, move.next_destination)
@@ -341,8 +352,8 @@ class LogMoves:
     def _cancel(self, move: Move) -> None:
         """End a move and schedule its future log for deletion. Raises `OSError`."""
         self._end(move)
-        self._host.filesystem.rename(move.future.path, move.discarded_copy)
-        self._trash.add([move.discarded_copy], move.log.config.file_delete_delay_ms)
+        self._context.filesystem.rename(move.future.path, move.discarded_copy)
+        self._deletions.add([move.discarded_copy], move.log.config.file_delete_delay_ms)
 
     def _end(self, move: Move) -> None:
         move.is_over = True
@@ -361,8 +372,8 @@ def _commit_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> N
         filesystem.sync_file(f"{move.future.path}/{name}")
     filesystem.sync_directory(move.future.path)
     filesystem.sync_directory(move.destination.path)
-    filesystem.replace(f"{move.future.path}/{WHOLE_MARK}", b"")
+    filesystem.replace(f"{move.future.path}/{COMPLETE_MARKER}", b"")
     original = move.source.partition_path(move.partition)
     filesystem.remove_tree(move.discarded_original)
-    move.names.change(partial(filesystem.rename, original, move.discarded_original))
+    move.rename_lock.run(partial(filesystem.rename, original, move.discarded_original))
     filesystem.sync_directory(move.source.path)

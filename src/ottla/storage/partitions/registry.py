@@ -16,13 +16,13 @@ from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
 from ottla.storage.logdir.directory import STRAY_SUFFIX, DirectoryError, LogDirectory, open_directories
-from ottla.storage.partitions.future_log import FoundFuture, settle_futures
-from ottla.storage.partitions.location import DiscardedPartition, Place, PlaceFinder, read_discarded
+from ottla.storage.partitions.future_log import FoundFuture, recover_futures
+from ottla.storage.partitions.location import DiscardedPartition, PartitionLocation, PartitionScanner, read_discarded
 
 _log = logging.getLogger(__name__)
 
 
-class Places:
+class PartitionRegistry:
     """Every partition's location. Call `open`, `find` and `begin` in this order."""
 
     __slots__ = (
@@ -32,19 +32,19 @@ class Places:
         "_filesystem",
         "_metadata_path",
         "_preferred",
+        "all_directories",
         "directories",
-        "every_directory",
     )
 
     def __init__(self, config: BrokerConfig, filesystem: FileSystem) -> None:
         self.directories: Sequence[LogDirectory] = ()
-        self.every_directory: Sequence[LogDirectory] = ()
+        self.all_directories: Sequence[LogDirectory] = ()
         """`directories`, plus a separate `metadata.log.dir`."""
         self._directory_paths = config.log_dirs
         self._metadata_path = config.text("metadata.log.dir")
         self._default_config = LogConfig.resolve(config, {}, {})
         self._filesystem = filesystem
-        self._by_partition: dict[TopicPartition, Place] = {}
+        self._by_partition: dict[TopicPartition, PartitionLocation] = {}
         self._preferred: dict[TopicPartition, LogDirectory] = {}
         """Requested directories of partitions that do not exist yet."""
 
@@ -53,12 +53,12 @@ class Places:
     def open(self) -> None:
         """Lock the log directories and read their identities. Raises `DirectoryError`."""
         paths = dict.fromkeys([*self._directory_paths, *([self._metadata_path] if self._metadata_path else [])])
-        self.every_directory = open_directories(self._filesystem, paths)
-        self.directories = self.every_directory[: len(set(self._directory_paths))]
+        self.all_directories = open_directories(self._filesystem, paths)
+        self.directories = self.all_directories[: len(set(self._directory_paths))]
 
     def find(self) -> None:
         """Find the partitions; nothing is changed. Raises `DirectoryError`, `CorruptCheckpoint`."""
-        for directory in self.every_directory:
+        for directory in self.all_directories:
             directory.read_clean_shutdown()
         self._find_partitions()
 
@@ -68,16 +68,16 @@ class Places:
         Returns the moves to resume. Raises the same errors as `find`.
         """
         futures: list[FoundFuture] = []
-        for directory in self.every_directory:
+        for directory in self.all_directories:
             directory.store_claim()
             directory.remove_clean_shutdown()
         if any(directory.futures() for directory in self.directories):
             try:
-                futures = settle_futures(self._filesystem, self.directories)
+                futures = recover_futures(self._filesystem, self.directories)
             except OSError as error:
                 raise DirectoryError(f"cannot recover future logs: {error}") from error
             self._find_partitions()
-        for directory in {place.directory for place in self._by_partition.values() if place.is_from_jafka}:
+        for directory in {location.directory for location in self._by_partition.values() if location.is_foreign}:
             directory.forget_jafka_shutdown()
         return futures
 
@@ -85,21 +85,21 @@ class Places:
         self._by_partition.clear()
         for directory in self.directories:
             directory.partition_count = 0
-            for partition, place in PlaceFinder(self._filesystem, directory, self._default_config).find_all():
-                self._add(partition, place)
+            for partition, location in PartitionScanner(self._filesystem, directory, self._default_config).find_all():
+                self._add(partition, location)
 
-    def _add(self, partition: TopicPartition, place: Place) -> None:
+    def _add(self, partition: TopicPartition, location: PartitionLocation) -> None:
         """Register a partition. Raises `DirectoryError` if it is also in another directory."""
         if partition in self._by_partition:
             other = self._by_partition[partition].directory.path
             raise DirectoryError(
-                f"{partition} exists in both {other} and {place.directory.path}; move the stale one away, usually "
+                f"{partition} exists in both {other} and {location.directory.path}; move the stale one away, usually "
                 "the one on a disk that failed or was reattached"
             )
-        self._by_partition[partition] = place
-        place.directory.partition_count += 1
+        self._by_partition[partition] = location
+        location.directory.partition_count += 1
 
-    def settle_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> Iterator[str]:
+    def resolve_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> Iterator[str]:
         """Yield the `-delete` directories to remove. Raises `OSError`.
 
         A directory is renamed before the deletion's metadata record is durable. If `find_topic` still finds its topic
@@ -115,50 +115,50 @@ class Places:
     def _restore(self, directory: LogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
         """Restore a `-delete` directory. Returns False if the partition already has a directory."""
         partition = TopicPartition(topic, found.partition)
-        place = self._by_partition.get(partition)
-        if place is not None:
-            if place.topic_id == found.topic_id:
+        location = self._by_partition.get(partition)
+        if location is not None:
+            if location.topic_id == found.topic_id:
                 return False
-            self.move_away(partition, STRAY_SUFFIX)
+            self.remove_and_rename(partition, STRAY_SUFFIX)
         self._filesystem.rename(path, directory.partition_path(partition))
         self._filesystem.sync_directory(directory.path)
-        finder = PlaceFinder(self._filesystem, directory, self._default_config)
-        self._add(partition, finder.find(partition))
+        scanner = PartitionScanner(self._filesystem, directory, self._default_config)
+        self._add(partition, scanner.find(partition))
         _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
         return True
 
     # ---- partitions
 
     @property
-    def by_partition(self) -> Mapping[TopicPartition, Place]:
+    def by_partition(self) -> Mapping[TopicPartition, PartitionLocation]:
         """A live view of all locations."""
         return self._by_partition
 
-    def place(self, partition: TopicPartition) -> Place:
+    def location(self, partition: TopicPartition) -> PartitionLocation:
         """Return a partition's location. Raises `UnknownTopicOrPartition`."""
-        place = self._by_partition.get(partition)
-        if place is None:
+        location = self._by_partition.get(partition)
+        if location is None:
             raise UnknownTopicOrPartition(f"{partition} has no log here")
-        return place
+        return location
 
     def add_new(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
         """Assign a new partition to its requested or the least used directory, without creating files."""
         candidates = [candidate for candidate in self.directories if not candidate.is_cordoned] or self.directories
         fewest = min(candidates, key=lambda candidate: candidate.partition_count)
-        place = Place(self._preferred.pop(partition, fewest), topic_id, config)
-        place.is_new = True
-        place.is_made = False
-        self._add(partition, place)
+        location = PartitionLocation(self._preferred.pop(partition, fewest), topic_id, config)
+        location.is_new = True
+        location.is_created = False
+        self._add(partition, location)
 
-    def make(self, partition: TopicPartition) -> None:
+    def ensure_created(self, partition: TopicPartition) -> None:
         """Create a partition's directory if needed. Its first flush syncs it.
 
         Raises `UnknownTopicOrPartition`, `OSError`.
         """
-        place = self.place(partition)
-        if not place.is_made:
-            self.make_directory(place.directory.partition_path(partition), place.topic_id)
-            place.is_made = True
+        location = self.location(partition)
+        if not location.is_created:
+            self.make_directory(location.directory.partition_path(partition), location.topic_id)
+            location.is_created = True
 
     def forget(self, partition: TopicPartition) -> None:
         """Unregister a partition."""
@@ -171,27 +171,27 @@ class Places:
 
     def complete(self, partition: TopicPartition, topic_id: TopicId) -> None:
         """Assign an existing partition to a topic, writing a missing topic id. Raises `OSError`."""
-        place = self.place(partition)
-        place.is_from_jafka = False
-        if place.topic_id == ZERO_TOPIC_ID:
-            self._write_topic_id(place.directory.partition_path(partition), topic_id)
-            place.topic_id = topic_id
+        location = self.location(partition)
+        location.is_foreign = False
+        if location.topic_id == ZERO_TOPIC_ID:
+            self._write_topic_id(location.directory.partition_path(partition), topic_id)
+            location.topic_id = topic_id
 
     def _write_topic_id(self, path: str, topic_id: TopicId) -> None:
         data = format_partition_metadata(topic_id).encode()
         self._filesystem.replace(f"{path}/{PARTITION_METADATA}", data, durable=False)
 
-    def move_away(self, partition: TopicPartition, suffix: str) -> str:
+    def remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
         """Unregister a closed partition, rename its directory with `suffix` and return the new path.
 
         Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
         """
-        place = self.place(partition)
-        target = place.directory.discarded_path(partition, place.topic_id, suffix)
-        if place.is_made:
+        location = self.location(partition)
+        target = location.directory.discarded_path(partition, location.topic_id, suffix)
+        if location.is_created:
             try:
                 self._filesystem.remove_tree(target)
-                self._filesystem.rename(place.directory.partition_path(partition), target)
+                self._filesystem.rename(location.directory.partition_path(partition), target)
             except FileNotFoundError:
                 _log.warning("%s: its directory was already deleted", partition)
             except OSError as error:
@@ -201,10 +201,10 @@ class Places:
 
     def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
         """Record a partition's new log directory."""
-        place = self.place(partition)
-        place.directory.partition_count -= 1
+        location = self.location(partition)
+        location.directory.partition_count -= 1
         directory.partition_count += 1
-        place.directory = directory
+        location.directory = directory
 
     def directory_at(self, path: str) -> LogDirectory:
         """Return a directory that accepts partitions. Raises `LogDirNotFound`, `InvalidReplicaAssignment`."""

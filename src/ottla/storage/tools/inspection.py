@@ -16,7 +16,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
-from ottla.storage.log.context import LogHost
+from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX
@@ -118,7 +118,7 @@ def repair_partition(filesystem: FileSystem, path: str) -> int:
     for finding in verify_partition(filesystem, path):
         if finding.path.endswith(SNAPSHOT_SUFFIX):
             filesystem.remove(finding.path)
-    host = LogHost(
+    context = LogContext(
         clock=SystemClock(),
         filesystem=filesystem,
         offload=InlineOffload(),
@@ -127,12 +127,16 @@ def repair_partition(filesystem: FileSystem, path: str) -> int:
         syncs_appends=False,
     )
     partition = TopicPartition(topic, int(number))
-    log = _load_jafka_log(host, partition, path) if _is_jafka(filesystem, path) else _load_log(host, partition, path)
+    log = (
+        _load_jafka_log(context, partition, path)
+        if _is_jafka(filesystem, path)
+        else _load_log(context, partition, path)
+    )
     work = log.begin_flush()
     work.run()
     log.end_flush(work, None)
     log.close()
-    return log.cut_bytes
+    return log.truncated_bytes
 
 
 def _is_jafka(filesystem: FileSystem, path: str) -> bool:
@@ -140,10 +144,10 @@ def _is_jafka(filesystem: FileSystem, path: str) -> bool:
     return any(name.endswith(JAFKA_SUFFIX) for name in names) and not any(name.endswith(LOG_SUFFIX) for name in names)
 
 
-def _load_log(host: LogHost, partition: TopicPartition, path: str) -> PartitionLog:
+def _load_log(context: LogContext, partition: TopicPartition, path: str) -> PartitionLog:
     point = LoadPoint(is_clean=False, recovery_point=0, log_start_offset=0)
-    return load_log(host, partition, path, LogConfig(), point, _NEVER_MS)
+    return load_log(context, partition, path, LogConfig(), point, _NEVER_MS)
 
 
-def _load_jafka_log(host: LogHost, partition: TopicPartition, path: str) -> JafkaTopicLog:
-    return JafkaTopicLog(host, partition, path, LogConfig(), JafkaLogSettings(), is_clean=False)
+def _load_jafka_log(context: LogContext, partition: TopicPartition, path: str) -> JafkaTopicLog:
+    return JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), is_clean=False)

@@ -36,7 +36,7 @@ class Bench:
         self.timers, self.clock = Timers(), ManualClock()
         self.broker = Broker(
             log=logs,
-            directories=logs,
+            directories=logs.directory_admin,
             state=LocalStateStore(logs, self.clock),
             metadata=self.controller,
             membership=membership,

@@ -1,0 +1,66 @@
+"""DescribeLogDirs and AlterReplicaLogDirs for local log directories."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from ottla.engine import (
+    LogDirectoryInfo,
+)
+from ottla.errors import KafkaStorageError
+from ottla.model import (
+    TopicPartition,
+)
+from ottla.storage.formats import check_movable
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.loader import LogLoader
+from ottla.storage.logdir.checkpointer import Checkpointer
+from ottla.storage.partitions.moves import LogMoves
+
+
+class DirectoryAdmin:
+    """The local `engine.LogDirectories`."""
+
+    __slots__ = ("_checkpointer", "_filesystem", "_loader", "_moves", "_registry")
+
+    def __init__(self, loader: LogLoader, moves: LogMoves, checkpointer: Checkpointer, filesystem: FileSystem) -> None:
+        self._loader = loader
+        self._registry = loader.registry
+        self._moves = moves
+        self._checkpointer = checkpointer
+        self._filesystem = filesystem
+
+    def describe_directories(self) -> Sequence[LogDirectoryInfo]:
+        found: dict[str, list[TopicPartition]] = {directory.path: [] for directory in self._registry.directories}
+        for partition, location in self._registry.by_partition.items():
+            found[location.directory.path].append(partition)
+        return [
+            LogDirectoryInfo(
+                directory.path,
+                *self._filesystem.volume_bytes(directory.path),
+                found[directory.path],
+                self._moves.futures_in(directory),
+                directory.is_cordoned,
+            )
+            for directory in self._registry.directories
+        ]
+
+    def on_moved(self, callback: Callable[[TopicPartition, bytes], None]) -> None:
+        self._moves.on_moved(callback)
+
+    def move_to_directory(self, partition: TopicPartition, path: str) -> None:
+        directory = self._registry.directory_at(path)
+        if partition not in self._registry.by_partition:
+            self._registry.prefer(partition, directory)
+            return
+        if self._moves.destination_of(partition) is None:
+            check_movable(partition, self._file_names(partition))
+        self._moves.begin(partition, directory)
+        self._checkpointer.write_soon()
+
+    def _file_names(self, partition: TopicPartition) -> list[str]:
+        self._loader.ensure_created(partition)
+        try:
+            return self._filesystem.list(self._registry.location(partition).directory.partition_path(partition))
+        except OSError as error:
+            raise KafkaStorageError(f"{partition} cannot be moved: {error}") from error

@@ -1,0 +1,102 @@
+"""On-disk formats other than Kafka's, selected per topic by `ottla.format`. Jafka's is the only one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.engine import (
+    RecordLog,
+)
+from ottla.errors import KafkaStorageError
+from ottla.model import (
+    TopicPartition,
+)
+from ottla.storage.flush.flusher import Flushable
+from ottla.storage.loader import LogLoader
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.segment import LOG_SUFFIX
+from ottla.storage.logdir.directory import (
+    JAFKA_SUFFIX,
+)
+from ottla.storage.partitions.moves import LogMoves
+
+if TYPE_CHECKING:
+    from ottla.storage.jafka.manager import JafkaLogs
+
+
+class LogFormat(RecordLog, Protocol):
+    """The logs of one format. `LogManager` owns their directories and drives their life cycle."""
+
+    def recover(self) -> None:
+        """Recover the logs that were not closed cleanly. Failures are logged, and raised when the log is used."""
+
+    def apply_retention(self) -> None:
+        """Start a retention pass."""
+
+    def note_config(self, partition: TopicPartition, config: LogConfig) -> None:
+        """Apply changed topic settings to a partition's open files."""
+
+    def discard(self, partition: TopicPartition) -> None:
+        """Close a partition's files without flushing, because its directory is deleted or has moved."""
+
+    def opened(self) -> Iterator[Flushable]:
+        """Yield the open logs."""
+
+    def prepare_close(self) -> None:
+        """Stop retention and schedule final flushes."""
+
+    def close(self) -> None:
+        """Close all logs, which must be flushed. Raises `OSError`."""
+
+
+class LogFormats:
+    """Loads each format on first use, since most brokers need none."""
+
+    __slots__ = ("_config", "_context", "_jafka", "_loader", "_manager", "_moves")
+
+    def __init__(
+        self, manager: RecordLog, loader: LogLoader, moves: LogMoves, context: LogContext, config: BrokerConfig
+    ) -> None:
+        self._manager = manager
+        self._loader = loader
+        self._moves = moves
+        self._context = context
+        self._config = config
+        self._jafka: JafkaLogs | None = None
+
+    @property
+    def jafka(self) -> JafkaLogs:
+        if self._jafka is None:
+            from ottla.storage.jafka.log import JafkaLogSettings
+            from ottla.storage.jafka.manager import JafkaLogs
+
+            settings = JafkaLogSettings.from_config(self._config)
+            self._jafka = JafkaLogs(self._manager, self._loader, self._moves, self._context, settings)
+        return self._jafka
+
+    def find(self, config: LogConfig) -> LogFormat | None:
+        """Return a topic's format, or None for Kafka's."""
+        return self.jafka if config.is_jafka else None
+
+    def loaded(self) -> Sequence[LogFormat]:
+        """Return the formats that may have open files."""
+        return () if self._jafka is None else (self._jafka,)
+
+    def in_use(self) -> Sequence[LogFormat]:
+        """Return the formats that are loaded or that a partition uses."""
+        locations = self._loader.registry.by_partition.values()
+        return (self.jafka,) if any(location.config.is_jafka for location in locations) else self.loaded()
+
+
+def segment_suffix(config: LogConfig) -> str:
+    """Return the suffix of a topic's segment files."""
+    return JAFKA_SUFFIX if config.is_jafka else LOG_SUFFIX
+
+
+def check_movable(partition: TopicPartition, file_names: Sequence[str]) -> None:
+    """Raise `KafkaStorageError` if a partition has files that a move between log directories would not copy."""
+    if any(name.endswith(JAFKA_SUFFIX) for name in file_names):
+        raise KafkaStorageError(f"{partition} has Jafka's files, which cannot be moved to another log directory.")

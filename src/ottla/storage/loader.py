@@ -1,0 +1,180 @@
+"""Opens partition logs: lazily on first use, or in parallel at startup after an unclean shutdown."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.errors import KafkaError, KafkaStorageError
+from ottla.model import (
+    METADATA_TOPIC,
+    METADATA_TOPIC_ID,
+    TopicPartition,
+)
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.logdir.checkpoint_files import (
+    PARTITION_METADATA,
+)
+from ottla.storage.logdir.directory import (
+    LogDirectory,
+)
+from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.partitions.registry import PartitionRegistry
+
+_log = logging.getLogger(__name__)
+
+RECOVERY_OPEN_FILES: Final = 16
+"""The limit on open segment files of one log during recovery."""
+
+
+class LogLoader:
+    """The open logs in Kafka's format. All methods but `recover` run on the event loop."""
+
+    __slots__ = ("_context", "_expiration_ms", "_recovery_threads", "opened", "registry")
+
+    def __init__(self, registry: PartitionRegistry, context: LogContext, config: BrokerConfig) -> None:
+        self.registry = registry
+        self.opened: dict[TopicPartition, PartitionLog] = {}
+        self._context = context
+        self._expiration_ms = config.integer("producer.id.expiration.ms")
+        self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
+
+    def recover(self) -> None:
+        """Recover all logs that were not closed cleanly. Failures are logged, and raised when the log is used."""
+        for directory in self.registry.directories:
+            unclean = [
+                partition
+                for partition, location in self.registry.by_partition.items()
+                if location.directory is directory and not location.is_clean and location.has_kafka_format
+            ]
+            if unclean:
+                self._recover_directory(directory, unclean)
+
+    def _recover_directory(self, directory: LogDirectory, unclean: list[TopicPartition]) -> None:
+        started = self._context.clock.monotonic()
+        with ThreadPoolExecutor(self._recovery_threads, thread_name_prefix="ottla-recovery") as pool:
+            logs = [log for log in pool.map(self._recover_log, unclean) if log is not None]
+        for log in logs:
+            log.share_files(self._context.open_files)
+            self.registry.location(log.partition).is_clean = True
+            self.opened[log.partition] = log
+        truncated = [log.truncated_bytes for log in logs if log.truncated_bytes]
+        _log.warning(
+            "%s was not shut down cleanly: recovered %d logs in %.1f s, truncated %d bytes from %d of them, %d failed",
+            directory.path,
+            len(logs),
+            self._context.clock.monotonic() - started,
+            sum(truncated),
+            len(truncated),
+            len(unclean) - len(logs),
+        )
+
+    def _recover_log(self, partition: TopicPartition) -> PartitionLog | None:
+        """Recover one log on a pool thread. It gets its own descriptor cache, so no lock is needed."""
+        location = self.registry.location(partition)
+        try:
+            return self._load(partition, location, OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES))
+        except KafkaError as error:
+            location.is_failure_logged = True
+            _log.error("%s", error)
+            return None
+
+    def log(self, partition: TopicPartition) -> PartitionLog:
+        """Return a log, opening it if necessary. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
+        log = self.opened.get(partition)
+        return self._open_log(partition, self.registry.location(partition)) if log is None else log
+
+    def _open_log(self, partition: TopicPartition, location: PartitionLocation) -> PartitionLog:
+        if location.is_new:
+            self.unsynced_metadata()  # create nothing if the metadata log has failed
+            self.ensure_created(partition)
+        try:
+            log = self._load(partition, location, self._context.open_files)
+        except KafkaStorageError as error:
+            if not location.is_failure_logged:  # clients keep retrying
+                location.is_failure_logged = True
+                _log.error("%s", error)
+            raise
+        location.is_clean = True
+        names = self.take_new_paths(partition)
+        if names is not None:
+            log.pending_flush.add_created(*names)
+        self.opened[partition] = log
+        return log
+
+    def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
+        directory = location.directory.partition_path(partition)
+        point = LoadPoint(location.is_clean, location.recovery_point, location.log_start_offset)
+        return load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
+
+    def open_metadata_log(self, directory: LogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
+        """Open or create `__cluster_metadata-0`. Raises `KafkaStorageError`.
+
+        No checkpoint lists it, so recovery validates all of it. If it ends before `log_start_offset`, it is reset.
+        """
+        partition = TopicPartition(METADATA_TOPIC, 0)
+        path = directory.partition_path(partition)
+        point = LoadPoint(directory.was_clean, 0, log_start_offset)
+        is_new = not self._context.filesystem.exists(f"{path}/{PARTITION_METADATA}")
+        try:
+            if is_new:
+                self.registry.make_directory(path, METADATA_TOPIC_ID)
+        except OSError as error:
+            raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
+        log = load_log(self._context, partition, path, config, point, self._expiration_ms)
+        if is_new:
+            log.pending_flush.add_created([f"{path}/{PARTITION_METADATA}"], [path, directory.path])
+        self.opened[partition] = log
+        return log
+
+    def ensure_created(self, partition: TopicPartition) -> None:
+        """Create a partition's directory now if it is queued. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
+        try:
+            self.registry.ensure_created(partition)
+        except OSError as error:
+            raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
+
+    def take_new_paths(self, partition: TopicPartition) -> tuple[Sequence[str], Sequence[str]] | None:
+        """Return, once, the files and directories that a new partition's first flush must sync.
+
+        Raises `KafkaStorageError` if the metadata log has failed.
+        """
+        location = self.registry.location(partition)
+        if not location.is_new:
+            return None
+        files, directories = self.unsynced_metadata()
+        self.ensure_created(partition)
+        path = location.directory.partition_path(partition)
+        location.is_new = False
+        return [*files, f"{path}/{PARTITION_METADATA}"], [*directories, path, location.directory.path]
+
+    def unsynced_metadata(self) -> tuple[list[str], list[str]]:
+        """Return the metadata log's unsynced files and directories; usually there are none.
+
+        A topic's metadata must be durable before its records. Raises `KafkaStorageError` if the metadata log failed.
+        """
+        metadata = self.opened.get(TopicPartition(METADATA_TOPIC, 0))
+        if metadata is not None and metadata.failure is not None:
+            raise metadata.failure.with_traceback(None)  # the topic may not be on disk
+        if metadata is None or not metadata.has_unflushed:
+            return [], []
+        return [segment.file.path for segment in metadata.segments[-2:]], [metadata.directory]
+
+    def set_producer_expiration(self, expiration_ms: int) -> None:
+        """Apply a changed `producer.id.expiration.ms`."""
+        self._expiration_ms = expiration_ms
+        for log in self.opened.values():
+            log.producers.expiration_ms = expiration_ms
+
+    def expire_producers(self) -> None:
+        """Expire the inactive producers of all open logs."""
+        now_ms = self._context.clock.wall_ms()
+        for log in self.opened.values():
+            log.producers.expire(now_ms)

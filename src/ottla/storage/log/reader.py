@@ -1,0 +1,63 @@
+"""Fetch reads: from an offset to file spans and the aborted transactions that overlap them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ottla.engine import (
+    AbortedTransaction,
+    ReadLimit,
+    ReadResult,
+)
+from ottla.storage.fs.file_cache import SegmentFile, SegmentSpan
+from ottla.storage.log.segment import Segment, SegmentSlice
+from ottla.storage.log.segment_list import SegmentList
+
+SPAN_FROM_BYTES: Final = 32 * 1024
+"""Smaller reads are copied: one read and one vectored write cost less than sendfile."""
+
+_EMPTY_READ: Final = ReadResult((), 0)
+
+
+def read_segments(segments: SegmentList, offset: int, limit: ReadLimit) -> ReadResult:
+    """Read from the first segment with a batch at or above `offset`, which must be within the log."""
+    active = segments.active
+    if offset >= limit.up_to_offset:
+        return _EMPTY_READ
+    if offset >= active.base_offset:
+        return _read_from(segments, active, offset, limit) or _EMPTY_READ
+    for segment in segments.holding(offset):
+        result = _read_from(segments, segment, offset, limit)
+        if result is not None:
+            result.is_behind = segment.next_offset < limit.up_to_offset
+            return result
+    return _EMPTY_READ
+
+
+def _read_from(segments: SegmentList, segment: Segment, offset: int, limit: ReadLimit) -> ReadResult | None:
+    """Read from one segment. Returns None if it has no batch at or above `offset`."""
+    found = segment.read(offset, limit)
+    if found is None:
+        return None
+    if found.is_first_batch_partial or not found.size_bytes:
+        return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
+    span = _span(segment.file, found.position, found.size_bytes)
+    aborted = _aborted_in(segments, segment, offset, found)
+    return ReadResult((span,), found.size_bytes, aborted, found.available_bytes)
+
+
+def _span(file: SegmentFile, position: int, size_bytes: int) -> bytes | SegmentSpan:
+    if size_bytes < SPAN_FROM_BYTES:
+        return file.get().pread(size_bytes, position)
+    return SegmentSpan(file, position, size_bytes)
+
+
+def _aborted_in(
+    segments: SegmentList, segment: Segment, offset: int, found: SegmentSlice
+) -> Sequence[AbortedTransaction]:
+    """Return the aborted transactions that may overlap a read."""
+    if not segments.has_aborted:
+        return ()
+    bound = segment.upper_bound_offset(found.position + found.size_bytes)
+    return segments.aborted_transactions(offset, segment.next_offset if bound is None else bound)

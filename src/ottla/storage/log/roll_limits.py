@@ -1,0 +1,47 @@
+"""When the active segment rolls: by size, age, offset range or a full index."""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from ottla.config.log_config import LogConfig
+from ottla.records.crc32c import crc32c
+from ottla.storage.log.index import MAX_RELATIVE_OFFSET
+from ottla.storage.log.segment import Segment
+
+_NEVER_MS: Final = 2**63 - 1
+
+
+@final
+class RollLimits:
+    """The active segment's limits, precomputed for the append path. Its age counts from its first batch."""
+
+    __slots__ = ("_active", "_max_offset", "_max_timestamp_ms", "max_bytes")
+
+    def __init__(self, active: Segment, config: LogConfig) -> None:
+        self._active = active
+        self.max_bytes: int = config.internal_segment_bytes or config.segment_bytes
+        self._max_offset = active.base_offset + MAX_RELATIVE_OFFSET
+        self._max_timestamp_ms = _NEVER_MS
+        if active.size_bytes:
+            self._max_timestamp_ms = active.roll_timestamp_ms + _max_age_ms(active, config)
+
+    def should_roll(self, added_bytes: int, max_timestamp_ms: int, last_offset: int) -> bool:
+        """True if the segment cannot take `added_bytes` more, ending with this timestamp and offset."""
+        return (
+            self._active.size_bytes + added_bytes > self.max_bytes
+            or max_timestamp_ms > self._max_timestamp_ms
+            or last_offset > self._max_offset
+            or self._active.is_full
+        )
+
+
+def _max_age_ms(active: Segment, config: LogConfig) -> int:
+    """Return the active segment's maximum age: `segment.ms` minus its share of the jitter."""
+    age_ms = config.segment_ms
+    if config.is_compacted:
+        age_ms = min(age_ms, config.max_compaction_lag_ms)
+    jitter_ms = min(config.segment_jitter_ms, age_ms)
+    if jitter_ms:
+        age_ms -= crc32c(active.path.encode()) % jitter_ms
+    return age_ms

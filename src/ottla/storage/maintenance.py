@@ -1,0 +1,268 @@
+"""Periodic log maintenance.
+
+| Task | Interval |
+| --- | --- |
+| Flush of rolled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
+| Retention | `log.retention.check.interval.ms` |
+| Producer expiration | `producer.id.expiration.check.interval.ms` |
+| Compaction | `log.cleaner.backoff.ms` |
+| Time-based flush | The smallest `flush.ms` of any log, if set |
+| Deletion of obsolete files | When their delay expires |
+
+Blocking work runs on threads. Most logs are never opened: their directories are scanned instead.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ottla.clock import Timers
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.values import INT64_MAX
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicPartition
+from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.formats import LogFormats
+from ottla.storage.fs.delayed_delete import DeletionQueue, remove_all
+from ottla.storage.loader import LogLoader
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import LOG_SUFFIX
+from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
+from ottla.storage.logdir.checkpointer import Checkpointer
+from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.scheduler import Scheduler
+
+if TYPE_CHECKING:
+    from ottla.storage.cleanup.cleaner import Cleaner
+    from ottla.storage.cleanup.retention import RetentionManager, RetentionTarget
+
+_log = logging.getLogger(__name__)
+
+FLUSH_TASK: Final = "flush.ms"
+CLEANER_TASK: Final = "compaction"
+
+
+class LogMaintenance:
+    """Schedules the tasks and finds the logs for them. All methods run on the event loop."""
+
+    __slots__ = (
+        "_background",
+        "_checkpointer",
+        "_clean_offsets",
+        "_cleaner",
+        "_context",
+        "_deletions",
+        "_formats",
+        "_logs",
+        "_registry",
+        "_retention",
+        "_scheduler",
+        "_settings",
+        "_timers",
+    )
+
+    def __init__(
+        self,
+        logs: LogLoader,
+        formats: LogFormats,
+        checkpointer: Checkpointer,
+        context: LogContext,
+        background: BackgroundTasks,
+        deletions: DeletionQueue,
+    ) -> None:
+        self._logs = logs
+        self._registry = logs.registry
+        self._formats = formats
+        self._checkpointer = checkpointer
+        self._context = context
+        self._background = background
+        self._deletions = deletions
+        self._retention: RetentionManager | None = None
+        self._scheduler: Scheduler | None = None
+        self._cleaner: Cleaner | None = None
+        self._clean_offsets: dict[TopicPartition, int] = {}
+        """Each log's first dirty offset. Owned by the cleaner once that exists."""
+
+    # ---- scheduling
+
+    def start(self, timers: Timers, settings: BrokerConfig) -> None:
+        """Start the periodic tasks."""
+        logs = self._logs
+        self._timers = timers
+        self._settings = settings
+        scheduler = Scheduler(
+            timers, self._context.clock, remove=self._delete_due_files, next_removal=self._deletions.next_deadline
+        )
+        checkpoint_ms = settings.integer("log.flush.offset.checkpoint.interval.ms")
+        scheduler.add("rolled segments", self._flush_rolled, checkpoint_ms)
+        scheduler.add("checkpoints", self._checkpointer.write_soon, checkpoint_ms)
+        scheduler.add("retention", self._apply_retention, settings.integer("log.retention.check.interval.ms"))
+        scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
+        scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
+        scheduler.add(CLEANER_TASK, self._clean, _cleaning_interval_ms(settings))
+        self._clean_offsets = self._read_clean_offsets()
+        self._scheduler = scheduler
+        self._deletions.on_add = scheduler.reschedule
+        scheduler.start(settings)
+
+    def configure(self, settings: BrokerConfig) -> None:
+        """Apply changed cleaner settings."""
+        self._settings = settings
+        if self._cleaner is not None:
+            self._cleaner.configure(settings)
+        if self._scheduler is not None:
+            self._scheduler.change_interval(CLEANER_TASK, _cleaning_interval_ms(settings))
+
+    def stop(self) -> None:
+        """Start no more tasks."""
+        if self._scheduler is not None:
+            self._scheduler.stop()
+
+    def note_flush_ms(self) -> None:
+        """Reschedule after a log's `flush.ms` changed."""
+        if self._scheduler is not None:
+            self._scheduler.change_interval(FLUSH_TASK, self._shortest_flush_ms())
+
+    def note_new_flush_ms(self, flush_ms: int) -> None:
+        """Reschedule for a new log's `flush.ms`."""
+        if flush_ms < INT64_MAX and self._scheduler is not None:
+            self._scheduler.change_interval(FLUSH_TASK, min(flush_ms, self._shortest_flush_ms() or INT64_MAX))
+
+    def forget(self, partition: TopicPartition) -> None:
+        """Drop the state of a deleted partition, whose name may be reused."""
+        if self._cleaner is not None:
+            self._cleaner.forget(partition)
+        else:
+            self._clean_offsets.pop(partition, None)
+
+    # ---- tasks; their modules are imported lazily to keep startup fast
+
+    def _apply_retention(self) -> None:
+        if self._retention is None:
+            from ottla.storage.cleanup.retention import RetentionManager
+
+            self._retention = RetentionManager(self, self._context, self._background, self._deletions)
+        self._retention.apply_retention()
+        for log_format in self._formats.in_use():
+            log_format.apply_retention()
+
+    def _clean(self) -> None:
+        if self._cleaner is None:
+            if not self.compacted_logs():
+                return
+            from ottla.storage.cleanup.cleaner import Cleaner
+
+            self._cleaner = Cleaner(
+                self, self._context, self._background, self._deletions, self._timers, self._clean_offsets
+            )
+            self._cleaner.configure(self._settings)
+        self._cleaner.clean()
+
+    def _flush_rolled(self) -> None:
+        for log in self._logs.opened.values():
+            log.flush_rolled()
+
+    def _flush_due(self) -> None:
+        for log in self._logs.opened.values():
+            log.flush_when_due()
+
+    def _shortest_flush_ms(self) -> int | None:
+        shortest_ms = min(
+            (location.config.flush_ms for location in self._registry.by_partition.values()), default=INT64_MAX
+        )
+        return None if shortest_ms == INT64_MAX else shortest_ms
+
+    def _delete_due_files(self) -> None:
+        """Delete due files once the topic deletions are durable. Deletes nothing if the metadata log failed."""
+        try:
+            metadata_files, _ = self._logs.unsynced_metadata()
+        except KafkaStorageError:
+            return
+        work = partial(remove_all, self._context.filesystem, self._deletions.take_due(), after=metadata_files)
+        self._background.submit(work, _log_delete_error)
+
+    # ---- log access for retention and the cleaner
+
+    def find_opened(self, partition: TopicPartition) -> PartitionLog | None:
+        return self._logs.opened.get(partition)
+
+    def log(self, partition: TopicPartition) -> PartitionLog:
+        """Return the log, opening it if necessary. Raises `KafkaError`."""
+        return self._logs.log(partition)
+
+    def directory_of(self, partition: TopicPartition) -> LogDirectory:
+        """Return a partition's log directory. Raises `KafkaError`."""
+        return self._registry.location(partition).directory
+
+    def retention_targets(self) -> list[RetentionTarget]:
+        from ottla.storage.cleanup.retention import RetentionTarget
+
+        return [
+            RetentionTarget(
+                partition,
+                location.directory.partition_path(partition),
+                location.config,
+                location.log_start_offset,
+                self._logs.opened.get(partition),
+            )
+            for partition, location in self._registry.by_partition.items()
+            if location.is_created and location.has_kafka_format
+        ]
+
+    def compacted_logs(self) -> list[PartitionLog]:
+        opened = self._logs.opened
+        locations = [
+            (partition, location)
+            for partition, location in self._registry.by_partition.items()
+            if location.is_created and location.config.is_compacted and location.has_kafka_format
+        ]
+        unknown = [one for one in locations if one[0] not in opened and not one[1].is_scanned]
+        if unknown:
+            self._background.submit(partial(self._scan_unopened, unknown), _log_scan_error)
+        for partition, location in locations:
+            if location.has_old_segments and partition not in opened:
+                with suppress(KafkaStorageError):  # the manager logs it
+                    self._logs.log(partition)
+        logs = (opened.get(partition) for partition, _ in locations)
+        return [log for log in logs if log is not None and len(log.segments) > 1]
+
+    def _scan_unopened(self, unknown: list[tuple[TopicPartition, PartitionLocation]]) -> None:
+        """On a thread, find the unopened logs that have inactive segments."""
+        for partition, location in unknown:
+            location.is_scanned = True
+            names = self._context.filesystem.list(location.directory.partition_path(partition))
+            location.has_old_segments = sum(name.endswith(LOG_SUFFIX) for name in names) > 1
+
+    def _read_clean_offsets(self) -> dict[TopicPartition, int]:
+        offsets: dict[TopicPartition, int] = {}
+        for directory in self._registry.directories:
+            try:
+                found = directory.read_clean_offsets()
+            except CorruptCheckpoint as error:  # compacting again is always safe
+                _log.warning("%s; treating its logs as dirty", error)
+                continue
+            for partition, offset in found.items():
+                location = self._registry.by_partition.get(partition)
+                if partition not in offsets or (location is not None and location.directory is directory):
+                    offsets[partition] = offset
+        return offsets
+
+
+def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:
+    """Return the cleaner's interval, or None if it is disabled."""
+    return settings.integer("log.cleaner.backoff.ms") if settings.boolean("log.cleaner.enable") else None
+
+
+def _log_scan_error(error: BaseException | None) -> None:
+    if error is not None:
+        _log.warning("cannot scan a compacted log: %s", error)
+
+
+def _log_delete_error(error: BaseException | None) -> None:
+    if error is not None:
+        _log.warning("cannot delete obsolete files, retrying at the next startup: %s", error)
