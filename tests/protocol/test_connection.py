@@ -239,7 +239,7 @@ def test_resting_buffers_are_bounded() -> None:
     for _ in range(40):
         buffers.give_back(memoryview(bytearray(1024 * 1024)))
 
-    assert sum(len(buffer) for buffer in buffers._resting) <= 8 * 1024 * 1024
+    assert sum(len(buffer) for buffer in buffers._pool) <= 8 * 1024 * 1024
 
 
 def test_held_frames_are_there_when_their_time_has_come() -> None:

@@ -1,1 +1,1 @@
-"""The envelopes: messages, headers and framing, from bytes to values and back. Sans-IO."""
+"""Kafka's wire protocol: messages, headers and framing, without I/O."""

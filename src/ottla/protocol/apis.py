@@ -1,8 +1,7 @@
-"""The table of APIs: keys, versions, flexibility, and where each one's messages are declared.
+"""The APIs of Kafka 4.4's broker listener: keys, versions and message classes.
 
-One row per API that Kafka 4.4 has on its broker listener. What a broker announces and serves is its router's decision;
-a row says what can be read and written. Message classes are imported when first asked for, so that a broker pays
-at start for the APIs that are used and no others.
+This table lists what can be encoded and decoded; the router decides what is supported and advertised. Message classes
+are imported on first use to keep startup short.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from ottla.protocol.schema import Message
 NEVER: Final = 1 << 15
 """Above every version: the API has no flexible ones."""
 ALWAYS: Final = -(1 << 15)
-"""Below every version: the API has no others, and its header is flexible whatever version is asked for."""
+"""Below every version: the header is flexible whatever version is requested."""
 
 
 class ApiKey(IntEnum):
@@ -107,9 +106,9 @@ class ApiKey(IntEnum):
 class Api:
     """One API.
 
-    `min_version` to `max_version` can be decoded and encoded. `announced` is the range that Kafka names in its
-    ApiVersions answer: wider for Produce, which librdkafka wants to see from 0, and without what is still unstable.
-    Versions from `flexible_from` on have compact lengths and tagged fields.
+    `min_version` to `max_version` can be decoded and encoded. `announced` is the range that Kafka advertises: it omits
+    unstable versions, and starts at 0 for Produce because librdkafka requires that. Versions from `flexible_from` have
+    compact lengths and tagged fields.
     """
 
     __slots__ = ("announced", "flexible_from", "key", "max_version", "min_version", "name")

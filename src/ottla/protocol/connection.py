@@ -1,23 +1,17 @@
-"""Frames and conversations without sockets: bytes in, frames out; requests out, answers in.
+"""Framing and request correlation, without sockets.
 
-A frame is a size (int32) and that many bytes. `FrameReader` says where the next received bytes should go and cuts
-frames out of them; `ClientConnection` adds what a client must remember: correlation ids and which answer belongs to
-which request. The serving side needs no more than a `FrameReader`, since what a request means is decided by its
-dialect.
+A frame is an int32 size and that many bytes. `FrameReader` provides receive buffers and splits them into frames.
+`ClientConnection` adds correlation ids and matches responses to requests.
 
-Where bytes go:
+* A loop's connections share one scratch buffer, so an idle connection owns no memory. Frames are views of it;
+  callers must copy what they keep.
+* An incomplete frame moves to a private buffer, into which the rest is received.
+* After a frame larger than the scratch buffer, the next one goes straight into a borrowed large buffer.
+* Declared sizes are not trusted: a buffer exceeds the received bytes by at most `AHEAD_BYTES` or a factor of two.
+  The largest frames use lazily mapped pages, because zeroing or copying 100 MB would stall other connections.
 
-* All connections of a loop receive into one shared scratch buffer, and frames are handed out as views of it, so that an
-  idle connection owns no memory. Whoever keeps bytes beyond the call that got them copies them.
-* The unfinished tail of a read moves to memory of its own, and the rest of that frame is received straight behind it.
-* A connection whose last frame was larger than that receives the next one into a large buffer from the start, borrowed
-  for just that long: such frames are copied no more.
-* A claimed size is not believed: memory runs at most `AHEAD_BYTES` ahead of the bytes that came, or doubles them.
-  For the largest frames the system is asked, which gives memory page by page as bytes come: to make or to copy a
-  hundred megabytes at once would hold up all other connections.
-
-A reader's get_buffer, buffer_updated and next_frame (until it returns None) belong together: nothing else may run
-between them. That is how asyncio's and uvloop's selector loops call a `BufferedProtocol`.
+Nothing else may run between `get_buffer`, `buffer_updated` and the `next_frame` call that returns None. asyncio and
+uvloop call a `BufferedProtocol` that way.
 """
 
 from __future__ import annotations
@@ -35,23 +29,24 @@ from ottla.protocol.codec import Message, decode
 from ottla.protocol.headers import RequestHeader, decode_response_header, encode_request_frame
 
 SCRATCH_BYTES: Final = 256 * 1024
-"""How much is read at once: several large batches cost one call and one write of answers, and fit the CPU's cache."""
+"""The read size: several large batches share one read and one write of responses, and fit the CPU cache."""
 FRONT_BYTES: Final = 448
-"""How much of a frame is shown before it is taken: request header, names, and the front of a batch. (With Python's own
-fields within 512 bytes, to which its fast allocator goes.)"""
+"""How much of a frame `front` copies: the request header, names and batch header. With the object header, this fits
+Python's small-object allocator (512 bytes).
+"""
 FIRST_BYTES: Final = 512
-"""Memory for a frame of which not even the size is complete."""
+"""The buffer size for a frame whose size prefix is incomplete."""
 MORE_BYTES: Final = 64 * 1024
-"""Room behind frames that a connection holds back."""
+"""Spare capacity after held frames."""
 AHEAD_BYTES: Final = 1024 * 1024
 SMALLEST_RESTING_BYTES: Final = 16 * 1024
 RESTING_BYTES: Final = 8 * 1024 * 1024
-"""Buffers that wait for their next use hold at most this much together."""
+"""The total size of pooled buffers."""
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """Kafka's default of socket.request.max.bytes."""
 MAX_UNAUTHENTICATED_FRAME_BYTES: Final = 512 * 1024
-"""Kafka's default of sasl.server.max.receive.size: the limit before a peer has said who it is."""
+"""Kafka's default of sasl.server.max.receive.size: the limit before authentication."""
 MIN_REQUEST_BYTES: Final = 8
 """Api key, version and correlation id: no request is shorter."""
 MIN_RESPONSE_BYTES: Final = 4
@@ -62,51 +57,51 @@ _NO_VIEW: Final = memoryview(b"")
 
 
 class InvalidFrame(ValueError):
-    """The peer's bytes cannot be a frame, or answer nothing that was asked. The connection is beyond repair."""
+    """The peer sent an invalid frame or an unexpected response. The connection must be closed."""
 
 
 class ReceiveBuffers:
-    """What the connections of one event loop receive into: the shared scratch buffer and resting large buffers."""
+    """The receive buffers of one event loop: a shared scratch buffer and a pool of large ones."""
 
-    __slots__ = ("_resting", "_resting_bytes", "scratch")
+    __slots__ = ("_pool", "_pool_bytes", "scratch")
 
     def __init__(self) -> None:
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
-        self._resting: list[memoryview] = []
-        self._resting_bytes = 0
+        self._pool: list[memoryview] = []
+        self._pool_bytes = 0
 
     def take(self, size_bytes: int) -> memoryview:
-        """Return a buffer of at least `size_bytes`, a rested one where it fits without waste."""
-        resting = self._resting
-        for i in range(len(resting) - 1, -1, -1):  # the last one rested is the likeliest to be in the CPU's caches
-            held = len(resting[i])
+        """Return a buffer of at least `size_bytes`, from the pool if one fits without waste."""
+        pool = self._pool
+        for i in range(len(pool) - 1, -1, -1):  # the most recent is the most likely to be in the CPU cache
+            held = len(pool[i])
             if size_bytes <= held <= 4 * size_bytes + MORE_BYTES:
-                self._resting_bytes -= held
-                return resting.pop(i)
+                self._pool_bytes -= held
+                return pool.pop(i)
         return _new_buffer(size_bytes)
 
     def give_back(self, buffer: memoryview) -> None:
-        """Let a buffer rest for its next use. Views of it must not be used any more."""
+        """Return a buffer to the pool, invalidating its views."""
         held = len(buffer)
         if held < SMALLEST_RESTING_BYTES or held > RESTING_BYTES:
             return
-        self._resting.append(buffer)
-        self._resting_bytes += held
-        while self._resting_bytes > RESTING_BYTES:
-            self._resting_bytes -= len(self._resting.pop(0))
+        self._pool.append(buffer)
+        self._pool_bytes += held
+        while self._pool_bytes > RESTING_BYTES:
+            self._pool_bytes -= len(self._pool.pop(0))
 
 
 def _new_buffer(size_bytes: int) -> memoryview:
-    """Return memory that can be written; a large one is the system's, and so are its zeros."""
+    """Allocate a writable buffer. Large ones are mapped, so the kernel zeroes them lazily."""
     if size_bytes <= RESTING_BYTES:
         return memoryview(bytearray(size_bytes))
     return memoryview(mmap(-1, size_bytes, MAP_PRIVATE | MAP_ANONYMOUS))
 
 
 class FrameReader:
-    """Cuts one connection's received bytes into frames.
+    """Splits one connection's received bytes into frames.
 
-    `limit_bytes` may be changed at any time and holds for frames whose size is read from then on.
+    A change of `limit_bytes` applies to frames whose size has not been read yet.
     """
 
     __slots__ = ("_at", "_buffers", "_end", "_expected", "_own", "_source", "limit_bytes", "minimum_bytes")
@@ -118,8 +113,8 @@ class FrameReader:
         self.minimum_bytes = minimum_bytes
         self._buffers = buffers
         self._own: memoryview | None = None  # holds the beginning of a frame, or is borrowed for one read
-        self._expected = 0  # with its size field: the last frame, where that was larger than the scratch buffer
-        self._source = _NO_VIEW  # what frames are cut from: received bytes stand at [_at, _end)
+        self._expected = 0  # the last frame's size with its prefix, if it exceeded the scratch buffer
+        self._source = _NO_VIEW  # unconsumed bytes are at [_at, _end)
         self._at = 0
         self._end = 0
 
@@ -129,7 +124,7 @@ class FrameReader:
         return self._end - self._at
 
     def get_buffer(self) -> memoryview:
-        """Return where the next bytes go, never empty."""
+        """Return a non-empty buffer to receive into."""
         own = self._own
         if own is None:
             if not self._expected:
@@ -142,34 +137,35 @@ class FrameReader:
         return own[self._end :]
 
     def buffer_updated(self, received_bytes: int) -> None:
-        """Take note that so many bytes were written to what `get_buffer` returned."""
+        """Record how many bytes were written to the buffer from `get_buffer`."""
         self._end += received_bytes
 
     def next_frame(self) -> memoryview | None:
-        """Return the next whole frame without its size, or None when more must be received first.
+        """Return the next complete frame without its size prefix, or None. Raises `InvalidFrame`.
 
-        The view holds until the next call of this reader, or of another one that shares the buffers. Raises
-        `InvalidFrame`.
+        The view is valid until the next call on any reader that shares the buffers.
         """
         at = self._at
         left = self._end - at
         if left >= 4:
             size: int = _SIZE.unpack_from(self._source, at)[0]
             if size < self.minimum_bytes or size > self.limit_bytes:
-                raise InvalidFrame(f"a frame of {size} bytes; allowed are {self.minimum_bytes} to {self.limit_bytes}")
+                raise InvalidFrame(
+                    f"invalid frame of {size} bytes (expected {self.minimum_bytes} to {self.limit_bytes})"
+                )
             if left >= size + 4:
                 self.skip(size + 4)
                 return self._source[at + 4 : at + 4 + size]
         if left:
             self._keep_tail()
         else:
-            self._rest()
+            self._release_buffer()
         return None
 
     def front(self, behind_bytes: int = 0) -> bytes:
-        """Return the beginning of the next whole frame, with its size; or of the one so many bytes behind that.
+        """Copy up to `FRONT_BYTES`, including the size prefix, of the next frame or one at an offset after it.
 
-        It is a copy of at most `FRONT_BYTES`. Empty when there is no such frame, or `next_frame` would not take it.
+        The result is empty if that frame is incomplete or invalid.
         """
         at = self._at + behind_bytes
         left = self._end - at
@@ -182,19 +178,19 @@ class FrameReader:
         return front if len(front) <= size + 4 else front[: size + 4]
 
     def view(self, start: int, end: int) -> memoryview:
-        """Return received bytes, counted from where the next frame's size begins. It holds until that is taken."""
+        """Return received bytes, relative to the next frame's size prefix. Valid until that frame is consumed."""
         at = self._at
         return self._source[at + start : at + end]
 
     def skip(self, frame_bytes: int) -> None:
-        """Take the next frame, of which `front` told the size: so many bytes with it."""
+        """Consume the next frame, given its size including the prefix."""
         self._at += frame_bytes
         self._expected = frame_bytes if frame_bytes > SCRATCH_BYTES else 0
 
     def detach(self, frame: memoryview) -> memoryview:
-        """Return the bytes of what `next_frame` returned last in memory that stays: views of `frame` may hold no more.
+        """Return the last frame from `next_frame` in memory that the caller owns. Views of `frame` become invalid.
 
-        The own buffer of a large frame changes hands, so that it is not copied; what is behind it gets another one.
+        A large frame's private buffer is handed over without copying; any later bytes move to a new buffer.
         """
         own = self._own
         if own is None or 2 * len(frame) < len(own):
@@ -208,18 +204,18 @@ class FrameReader:
         return frame
 
     def hold(self) -> None:
-        """Keep the frames that were not taken yet, for when their time has come. Reading may go on meanwhile."""
+        """Keep the unconsumed frames for later. Receiving may continue."""
         if self._end != self._at:
             self._keep_tail()
         else:
-            self._rest()
+            self._release_buffer()
 
     def close(self) -> None:
         """Drop what was received; the reader is not used afterwards."""
-        self._rest()
+        self._release_buffer()
 
-    def _rest(self) -> None:
-        """All received bytes were consumed: own nothing until more come."""
+    def _release_buffer(self) -> None:
+        """Release the private buffer once all received bytes are consumed."""
         self._at = self._end = 0
         if self._own is not None:
             self._buffers.give_back(self._own)
@@ -227,7 +223,7 @@ class FrameReader:
             self._source = _NO_VIEW
 
     def _keep_tail(self) -> None:
-        """Move what is left to the front of memory of its own that has room for more of it."""
+        """Move the unconsumed bytes to the start of a private buffer with spare capacity."""
         left = self._end - self._at
         room = self._wanted_bytes(left)
         own = self._own
@@ -242,21 +238,21 @@ class FrameReader:
         self._at, self._end = 0, left
 
     def _wanted_bytes(self, left: int) -> int:
-        """How much memory the unfinished frame gets now: more than `left`, not much more than was received."""
+        """Return the buffer size for an incomplete frame: above `left`, and proportionate to the bytes received."""
         wanted = _SIZE.unpack_from(self._source, self._at)[0] + 4 if left >= 4 else FIRST_BYTES
         if wanted > SCRATCH_BYTES and wanted > left:
-            if left >= AHEAD_BYTES and wanted > RESTING_BYTES:  # memory that is only reserved until bytes come
+            if left >= AHEAD_BYTES and wanted > RESTING_BYTES:  # mapped pages cost nothing until written
                 return int(wanted)
             return int(min(wanted, max(left + AHEAD_BYTES, 2 * left)))
-        if wanted <= left:  # whole frames are held
+        if wanted <= left:  # complete frames are being held
             return left + MORE_BYTES
-        if self._end == len(self._source):  # a full read says that more waits
+        if self._end == len(self._source):  # a full read suggests that more data is waiting
             return left + SCRATCH_BYTES
         return int(wanted)
 
 
 class InFlight(NamedTuple):
-    """A request that waits for its answer."""
+    """A request awaiting its response."""
 
     correlation_id: int
     api_key: int
@@ -264,7 +260,7 @@ class InFlight(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """A decoded response. Records in it are views of memory that belongs to this answer alone."""
+    """A decoded response. It owns the memory of its records."""
 
     correlation_id: int
     api_key: int
@@ -273,10 +269,9 @@ class Answer(NamedTuple):
 
 
 class ClientConnection:
-    """The client's end of one connection: numbers requests and finds out what each answer answers.
+    """The client side of a connection: assigns correlation ids and matches responses to requests.
 
-    A broker answers in the order of the requests, so an answer with another correlation id than the oldest request in
-    flight is an `InvalidFrame`.
+    Brokers respond in request order, so any other correlation id is an `InvalidFrame`.
     """
 
     __slots__ = ("_client_id", "_in_flight", "_next_correlation_id", "reader")
@@ -289,7 +284,7 @@ class ClientConnection:
 
     @property
     def in_flight(self) -> int:
-        """How many requests wait for an answer."""
+        """The number of requests awaiting a response."""
         return len(self._in_flight)
 
     def send(
@@ -297,7 +292,7 @@ class ClientConnection:
     ) -> tuple[int, list[bytes | memoryview]]:
         """Return the request's correlation id and its frame as buffers for one gathered write.
 
-        `has_answer` is False for Produce with acks=0, which a broker never answers. Raises `UnsupportedVersion` for a
+        `has_answer` is False for Produce with acks=0, which has no response. Raises `UnsupportedVersion` for a
         field that the version cannot carry.
         """
         correlation_id = self._next_correlation_id
@@ -308,15 +303,15 @@ class ClientConnection:
         return correlation_id, cast("list[bytes | memoryview]", parts)
 
     def get_buffer(self) -> memoryview:
-        """Return where the next received bytes go."""
+        """Return a buffer to receive into."""
         return self.reader.get_buffer()
 
     def buffer_updated(self, received_bytes: int) -> None:
-        """Take note of received bytes; then call `next_answer` until it returns None."""
+        """Record received bytes; then call `next_answer` until it returns None."""
         self.reader.buffer_updated(received_bytes)
 
     def receive(self, data: bytes | memoryview) -> list[Answer]:
-        """Take received bytes from anywhere and return the answers that they complete."""
+        """Copy in received bytes and return the responses that they complete."""
         answers: list[Answer] = []
         while data:
             buffer = self.get_buffer()
@@ -329,19 +324,19 @@ class ClientConnection:
         return answers
 
     def next_answer(self) -> Answer | None:
-        """Return the next whole answer, or None when more must be received. Raises `InvalidFrame`, `DecodeError`."""
+        """Return the next complete response, or None. Raises `InvalidFrame` or `DecodeError`."""
         view = self.reader.next_frame()
         if view is None:
             return None
-        frame = memoryview(bytes(view))  # the receive buffer is used again; the answer's records live on
+        frame = memoryview(bytes(view))  # the records outlive the receive buffer
         if not self._in_flight:
-            raise InvalidFrame("an answer came although nothing was asked")
-        asked = self._in_flight.popleft()
-        api = API[asked.api_key]
-        correlation_id, body_at = decode_response_header(frame, api.response_header_version(asked.api_version))
-        if correlation_id != asked.correlation_id:
-            raise InvalidFrame(f"answer {correlation_id} came where {asked.correlation_id} was due")
-        version = asked.api_version
-        if asked.api_key == ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
+            raise InvalidFrame("received a response with no request in flight")
+        in_flight = self._in_flight.popleft()
+        api = API[in_flight.api_key]
+        correlation_id, body_at = decode_response_header(frame, api.response_header_version(in_flight.api_version))
+        if correlation_id != in_flight.correlation_id:
+            raise InvalidFrame(f"response has correlation id {correlation_id} (expected {in_flight.correlation_id})")
+        version = in_flight.api_version
+        if in_flight.api_key == ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
             version = 0  # UNSUPPORTED_VERSION is always written in the layout of version 0 (KIP-511)
-        return Answer(correlation_id, asked.api_key, version, decode(api.response, version, frame, body_at))
+        return Answer(correlation_id, in_flight.api_key, version, decode(api.response, version, frame, body_at))

@@ -1,4 +1,4 @@
-"""Sets the fields of a new struct. It stands apart from `schema` only to be compiled, which declarations cannot be."""
+"""Initialize struct fields. Separate from `schema`, which mypyc cannot compile."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def set_fields(
     constants: dict[str, object],
     factories: list[tuple[str, Callable[[], object]]],
 ) -> None:
-    """Set what is given, and everything else to its default. Raises `AttributeError` for a field that is not there."""
+    """Set the given fields and default the rest. Raises `AttributeError` for an unknown field."""
     for name, value in (constants | values).items():
         setattr(target, name, value)
     for name, make in factories:

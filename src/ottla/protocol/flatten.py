@@ -1,12 +1,10 @@
-"""Writes the codecs of the hot APIs out flat: `python -m ottla.protocol.flatten`.
+"""Generate the codecs of the hot APIs in `flat/`: `python -m ottla.protocol.flatten`.
 
-From the declarations in `messages/` it makes the modules of `flat/`, which read and write what `plans.StructCodec`
-would, without a step per field: attributes are set by name and versions compared in place, which mypyc turns into
-straight C. For each struct there is a function `new_...` too: what the class's own call gives at a fraction of its
-cost, for handlers that answer many times a second. The made modules are committed, so that they can be read, compiled
-and packed like any other; a test makes them again and compares. Nothing here runs in a broker.
+They are equivalent to `plans.StructCodec`, but access attributes and compare versions directly, which mypyc compiles to
+straight-line C. Each struct also gets a fast `new_...` constructor. The generated modules are committed, and a test
+checks that they are current.
 
-Only what the hot messages use is known here: no nullable structs, no nullability that changes between versions.
+Nullable structs and version-dependent nullability are not supported, because no hot message uses them.
 """
 
 from __future__ import annotations
@@ -40,7 +38,7 @@ def main() -> None:
 
 
 def module_source(name: str) -> str:
-    """Return the source of the flat twin of a module in `messages/`."""
+    """Return the source of the flat codec for a module in `messages/`."""
     module = import_module(name)
     declared = [value for value in vars(module).values() if isinstance(value, StructType)]
     structs = [cls for cls in declared if cls.__module__ == name]
@@ -109,7 +107,7 @@ def _message(cls: StructType) -> Lines:
 
 
 def _method(lines: Lines) -> Lines:
-    """Yield the lines, if any, inside a class and behind an empty one."""
+    """Yield the lines, if any, indented and after a blank line."""
     for number, line in enumerate(lines):
         if number == 0:
             yield ""
@@ -117,15 +115,15 @@ def _method(lines: Lines) -> Lines:
 
 
 def _parts(cls: StructType, versions: set[int]) -> list[tuple[StructType, set[int]]]:
-    """Return the message's structs, outermost first, with the versions in which each is there."""
+    """Return the message's structs, outermost first, each with its versions."""
     found = [(cls, versions)]
     for field in cls.SCHEMA.fields:
         if isinstance(field.of, StructType):
-            found.extend(_parts(field.of, _there(field, versions)))
+            found.extend(_parts(field.of, _present_versions(field, versions)))
     return found
 
 
-def _there(field: Field, versions: set[int]) -> set[int]:
+def _present_versions(field: Field, versions: set[int]) -> set[int]:
     return {version for version in versions if version in field.versions}
 
 
@@ -165,7 +163,7 @@ def _read_tags(cls: StructType, versions: set[int]) -> Lines:
     yield "        size_bytes = reader.varint_int32()"
     keyword = "if"
     for field in _tagged(cls):
-        condition = _condition(_there(field, versions), versions)
+        condition = _condition(_present_versions(field, versions), versions)
         also = "" if condition == ALWAYS else f" and {condition}"
         yield f"        {keyword} tag == {field.tag}{also}:"
         yield from _indented(_indented(_indented(_read_field(field))))
@@ -194,7 +192,7 @@ def _read_field(field: Field) -> Lines:
 
 
 def _read(field: Field | StructType | None) -> str:
-    """Return the expression that reads one value, which is no array."""
+    """Return the expression that reads one non-array value."""
     if isinstance(field, StructType):
         return f"self.read_{_snake(field)}(reader)"
     assert field is not None
@@ -220,9 +218,9 @@ def _literal(value: object) -> str:
 
 
 def _new_struct(cls: StructType) -> Lines:
-    """A function with a keyword for each field, None standing for a list or struct that is made anew.
+    """Yield a constructor with a keyword per field, in which None requests a fresh list or struct.
 
-    A field that may be null and is not so by default has no keyword: None would mean both.
+    A nullable field with a non-null default gets no keyword, because None would be ambiguous.
     """
     yield f"def new_{_snake(cls)}("
     yield "    *,"
@@ -245,7 +243,7 @@ def _new_struct(cls: StructType) -> Lines:
 
 
 def _annotation(cls: StructType, field: Field) -> str:
-    """Return the declared type of a field, as it stands in the class."""
+    """Return a field's annotation as declared."""
     return str(cls.__annotations__[field.name])
 
 
@@ -275,7 +273,7 @@ def _write_tags(cls: StructType, versions: set[int]) -> Lines:
         return
     yield "tagged: list[tuple[int, bytes]] = []"
     for field in _tagged(cls):
-        condition = _condition(_there(field, versions), versions)
+        condition = _condition(_present_versions(field, versions), versions)
         yield f"if {_is_set(field)}:"
         if condition != ALWAYS and not field.ignorable:
             yield f"    if not ({condition}):"
@@ -332,16 +330,18 @@ def _is_struct_set(cls: StructType) -> Lines:
 def _by_condition(cls: StructType, versions: set[int]) -> Iterator[tuple[str, list[Field]]]:
     """Yield the untagged fields in wire order, neighbours with the same versions together."""
     untagged = [field for field in cls.SCHEMA.fields if field.tag == NO_TAG]
-    for condition, fields in groupby(untagged, key=lambda field: _condition(_there(field, versions), versions)):
+    for condition, fields in groupby(
+        untagged, key=lambda field: _condition(_present_versions(field, versions), versions)
+    ):
         yield condition, list(fields)
 
 
-def _condition(there: set[int], versions: set[int]) -> str:
-    """Return how to tell, among `versions`, those in which something is there."""
-    if there == versions:
+def _condition(present: set[int], versions: set[int]) -> str:
+    """Return an expression that selects the versions, among `versions`, in which a field is present."""
+    if present == versions:
         return ALWAYS
-    low, high = min(there), max(there)
-    assert there == {version for version in versions if low <= version <= high}, "only one range of versions"
+    low, high = min(present), max(present)
+    assert present == {version for version in versions if low <= version <= high}, "only one range of versions"
     if high == max(versions):
         return f"self.version >= {low}"
     if low == min(versions):

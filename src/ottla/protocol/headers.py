@@ -1,9 +1,8 @@
-"""Headers of requests and responses, and whole frames.
+"""Request and response headers, and complete frames.
 
-A frame is a 4-byte size and what is counted by it: a header and a body. Which header version goes with which version of
-an API stands in `apis`, what they hold in `messages.header`. The client id is never compact, also where the rest of the
-header is flexible. What Kafka's parser refuses is refused: an unknown API key, a header that ends too early. A version
-out of range is not its affair.
+A frame is a 4-byte size, a header and a body. `apis` maps API versions to header versions, and `messages.header`
+declares the fields. The client id is never compact. Like Kafka's parser, this rejects unknown API keys and truncated
+headers, but does not check the API version.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ Part = bytes | memoryview | Span
 LEAST_BYTES: Final = 10
 """Key, version, correlation id, and the length of the client id."""
 USUAL_BYTES: Final = 128
-"""Most headers are not longer; that much is looked at before more is copied."""
+"""The number of bytes copied at first, enough for most headers."""
 CORRELATION_ID_BYTES: Final = 4
 
 
@@ -44,23 +43,22 @@ class RequestHeader:
 
 
 def decode_request_header(frame: memoryview) -> tuple[RequestHeader, int]:
-    """Return the header at the start of a frame (without its size) and the position of the body.
+    """Return the header of a frame (without its size prefix) and the position of the body.
 
-    A client id that is null comes back as the empty one, as Kafka's brokers take it.
-    Raises `DecodeError` for an API key that does not exist and for a frame that ends too early.
+    A null client id becomes empty, as in Kafka. Raises `DecodeError` for an unknown API key or a truncated header.
     """
     head = bytes(frame[:USUAL_BYTES])
     if len(head) < LEAST_BYTES:
-        raise DecodeError("a request that ends within its header")
+        raise DecodeError("the request ends within its header")
     api_key = int(read_i16_be(head, 0))
     api_version = int(read_i16_be(head, 2))
     length_bytes = i64(read_i16_be(head, 8))
     api = API.get(api_key)
     if api is None:
-        raise DecodeError(f"there is no API with key {api_key}")
+        raise DecodeError(f"unknown API key {api_key}")
     end: i64 = LEAST_BYTES + max(length_bytes, 0)
     if end > len(frame):
-        raise DecodeError("a request that ends within its client id")
+        raise DecodeError("the request ends within its client id")
     if end >= USUAL_BYTES:
         head = bytes(frame[: end + 1])
     client_id = head[LEAST_BYTES:end].decode("utf-8", "replace")
@@ -77,12 +75,12 @@ def _after_tags(frame: memoryview, position: int) -> int:
     try:
         reader.skip_tags()
     except IndexError:
-        raise DecodeError("a header that ends within its tagged fields") from None
+        raise DecodeError("the header ends within its tagged fields") from None
     return reader.absolute_position
 
 
 def encode_request_header(header: RequestHeader) -> bytes:
-    """Return a request's header in the version that goes with the API's."""
+    """Encode a request header in the header version of its API version."""
     writer = BytesWriter()
     write_i16_be(writer, header.api_key)
     write_i16_be(writer, header.api_version)
@@ -92,7 +90,7 @@ def encode_request_header(header: RequestHeader) -> bytes:
     else:
         client_id = header.client_id.encode("utf-8")
         if len(client_id) > MAX_STRING_BYTES:
-            raise EncodeError(f"a client id of {len(client_id)} bytes")
+            raise EncodeError(f"a client id of {len(client_id)} bytes exceeds the limit of 32767")
         write_i16_be(writer, len(client_id))
         writer.write(client_id)
     if header.api_version >= API[header.api_key].flexible_from:
@@ -104,7 +102,7 @@ def decode_response_header(frame: memoryview, header_version: int) -> tuple[int,
     """Return the correlation id and the position of the body. Raises `DecodeError` for a frame that ends too early."""
     head = bytes(frame[: CORRELATION_ID_BYTES + 1])
     if len(head) < CORRELATION_ID_BYTES + (header_version > 0):
-        raise DecodeError("a response that ends within its header")
+        raise DecodeError("the response ends within its header")
     correlation_id = int(read_i32_be(head, 0))
     if header_version == 0:
         return correlation_id, CORRELATION_ID_BYTES
@@ -114,7 +112,7 @@ def decode_response_header(frame: memoryview, header_version: int) -> tuple[int,
 
 
 def encode_response_header(correlation_id: int, header_version: int) -> bytes:
-    """Return a response's header. Which version goes with the API's is told by `Api.response_header_version`."""
+    """Encode a response header; see `Api.response_header_version`."""
     writer = BytesWriter()
     write_i32_be(writer, correlation_id)
     if header_version > 0:
@@ -139,7 +137,7 @@ def encode_response_frame(api_key: int, api_version: int, correlation_id: int, r
 def encode_response_frame_in_steps(
     api_key: int, api_version: int, correlation_id: int, response: Message
 ) -> Generator[None, None, list[Part]]:
-    """As `encode_response_frame`, some elements of an array at a time: others may do theirs at each yield."""
+    """Like `encode_response_frame`, but yields between runs of array elements."""
     body = yield from encode_parts_in_steps(response, api_version)
     front = encode_response_header(correlation_id, API[api_key].response_header_version(api_version))
     return _frame(front, body)

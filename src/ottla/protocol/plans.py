@@ -1,7 +1,7 @@
-"""How a declared message stands on the wire in one version: a tree of codecs, built once on first use.
+"""The schema-driven codec: a tree of codecs per message and version, built on first use.
 
-`StructCodec` is the plan of a struct: which fields are there, in which form, and what the others default to. The codecs
-below it each know one wire type. They are data for one small interpreter, not code made at run time, and run compiled.
+`StructCodec` holds the fields of a version and the defaults of absent ones; each leaf handles one wire type. No code is
+generated at run time, so all of it can be compiled.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from ottla.protocol.schema import NO_TAG, Field, Struct, StructType, UnknownTag
 ELEMENTS_A_STEP: Final = 64
 
 Steps = Generator[None, None, object]
-"""Reading or writing that may be put off at each yield, by whoever has others to look after."""
+"""Encoding or decoding that the caller can suspend at each yield."""
 
 
 class Codec(ABC):
-    """Reads and writes one value. `holds_records` says that most of its bytes may be records.
+    """Reads and writes one value.
 
-    What `is_divisible`, since it has arrays, can also be read and written in steps of some elements each.
+    `holds_records` means that most of its bytes may be records. A codec with arrays `is_divisible` into steps.
     """
 
     holds_records = False
@@ -123,7 +123,7 @@ class Uuid(Codec):
 
 
 class Sized(Codec):
-    """What has a length or a count in front."""
+    """A value with a length or count prefix."""
 
     def __init__(self, *, compact: bool, nullable: bool) -> None:
         self.compact = compact
@@ -305,7 +305,7 @@ class StructCodec(Codec):
         return value
 
     def finish_reading(self, reader: Reader, value: Struct) -> None:
-        """Set what the version lacks to its default, and read the tagged fields."""
+        """Default the fields absent from this version, and read the tagged fields."""
         for name, constant in self.constants:
             setattr(value, name, constant)
         for name, make in self.factories:
@@ -313,7 +313,7 @@ class StructCodec(Codec):
         value.unknown_tags = self.read_tags(reader, value) if self.flexible else ()
 
     def read_tags(self, reader: Reader, value: Struct) -> Sequence[UnknownTag]:
-        """Set the known tagged fields; return the others. The claimed size of a known one is not looked at."""
+        """Set the known tagged fields, ignoring their declared sizes, and return the unknown ones."""
         if not self.tagged and not self.misplaced_tags:
             return read_unknown_tags(reader)
         unknown: list[UnknownTag] = []
@@ -331,14 +331,14 @@ class StructCodec(Codec):
 
     def write(self, writer: Writer, value: Any) -> None:
         if value is None:
-            raise EncodeError(f"null instead of {self.cls.__name__}")
+            raise EncodeError(f"expected {self.cls.__name__}, got null")
         for step in self.steps:
             step.codec.write(writer, getattr(value, step.name))
         self.finish_writing(writer, value)
 
     def write_in_steps(self, writer: Writer, value: Any) -> Steps:
         if value is None:
-            raise EncodeError(f"null instead of {self.cls.__name__}")
+            raise EncodeError(f"expected {self.cls.__name__}, got null")
         for step in self.steps:
             if step.codec.is_divisible:
                 yield from step.codec.write_in_steps(writer, getattr(value, step.name))
@@ -348,7 +348,7 @@ class StructCodec(Codec):
         return None
 
     def finish_writing(self, writer: Writer, value: Any) -> None:
-        """Check that nothing is lost that the version lacks, and write the tagged fields."""
+        """Check that no non-ignorable field is dropped, and write the tagged fields."""
         for absence in self.absent:
             if not absence.ignorable and getattr(value, absence.name) != absence.default:
                 raise lacking(absence.name, self.version)
@@ -419,7 +419,7 @@ def write_unknown_tags(writer: Writer, unknown: Sequence[UnknownTag], *, flexibl
 def write_tags(
     writer: Writer, tagged: list[tuple[int, bytes]], unknown: Sequence[UnknownTag], *, flexible: bool
 ) -> None:
-    """Write a struct's tagged fields, its own (in order) and those that it only carries, by rising tag."""
+    """Write a struct's known (already sorted) and unknown tagged fields in ascending tag order."""
     if not flexible:
         if unknown:
             raise UnsupportedVersion("this version has no tagged fields")
@@ -430,7 +430,7 @@ def write_tags(
     previous = -1
     for tag, data in tagged:
         if tag <= previous:
-            raise EncodeError(f"tag {tag} twice in one struct")
+            raise EncodeError(f"tag {tag} occurs twice in one struct")
         previous = tag
         writer.tag(tag, data)
 
@@ -441,7 +441,7 @@ def lacking(name: str, version: int) -> UnsupportedVersion:
 
 
 def misplaced(tag: int, version: int) -> DecodeError:
-    """Return the error for a tag that the message knows, but not in this version; unknown ones are carried along."""
+    """Return the error for a known tag that is not valid in this version."""
     return DecodeError(f"version {version} has no tag {tag}")
 
 
@@ -450,7 +450,7 @@ def _tag(pair: tuple[int, bytes]) -> int:
 
 
 def codec_for(field: Field, version: int, *, flexible: bool) -> Codec:
-    """Return how a field that is there in `version` is read and written."""
+    """Return the codec of a field that is present in `version`."""
     plain = _PLAIN.get(field.type)
     if plain is not None:
         return plain

@@ -1,7 +1,7 @@
-"""One v2 record batch as bytes with a readable front, and the walk from batch to batch through a buffer.
+"""A view of one v2 record batch, and iteration over the batches in a buffer.
 
-`RecordBatch` reads and never writes; the two places that write into a header are `stamp` here, for the fields outside
-the checksum, and `validation`, which decides what a log may change. Records stay packed until `records()` is called.
+`RecordBatch` is read-only. Headers are modified only by `stamp`, for the fields that are outside
+the checksum, and by `validation`. Records are not decoded until `records()` is called.
 
 Header, 61 bytes, big-endian:
 
@@ -45,7 +45,7 @@ RECORDS_AT: Final = 61
 
 HEADER_BYTES: Final = 61
 LOG_OVERHEAD_BYTES: Final = 12
-"""Base offset and length, which every format has and the length does not count."""
+"""The base offset and length, which precede every format and are not counted in the length."""
 
 MIN_LENGTH: Final = 14
 """The smallest length that any format can have: a magic 0 message without key and value."""
@@ -75,10 +75,10 @@ class RecordBatch:
     __slots__ = ("_header", "buffer")
 
     def __init__(self, buffer: bytes | bytearray | memoryview) -> None:
-        """View `buffer`, which holds exactly one batch. Raises `CorruptMessage` where no header fits."""
+        """View `buffer`, which holds exactly one batch. Raises `CorruptMessage` if it is shorter than a header."""
         view = memoryview(buffer)
         if len(view) < HEADER_BYTES:
-            raise CorruptMessage(f"a record batch has at least {HEADER_BYTES} bytes, this one {len(view)}")
+            raise CorruptMessage(f"record batch of {len(view)} bytes is shorter than its header ({HEADER_BYTES})")
         self.buffer = view
         self._header = bytes(view[:HEADER_BYTES])
 
@@ -132,7 +132,7 @@ class RecordBatch:
 
     @property
     def has_delete_horizon(self) -> bool:
-        """True when the base timestamp field holds the time after which tombstones may go (KIP-534)."""
+        """Whether the base timestamp field holds the time after which tombstones may be deleted (KIP-534)."""
         return self.attributes & DELETE_HORIZON_BIT != 0
 
     @property
@@ -153,7 +153,7 @@ class RecordBatch:
 
     @property
     def base_timestamp(self) -> int:
-        """What record timestamps count from."""
+        """The timestamp to which the records' deltas are added."""
         return read_i64_be(self._header, BASE_TIMESTAMP_AT)
 
     @property
@@ -187,14 +187,14 @@ class RecordBatch:
 
     @property
     def count(self) -> int:
-        """Number of records that the header announces."""
+        """The record count declared in the header."""
         return read_i32_be(self._header, RECORD_COUNT_AT)
 
     def is_crc_valid(self) -> bool:
         return crc32c(self.buffer[ATTRIBUTES_AT:]) == self.crc
 
     def payload(self) -> bytes:
-        """Return the records' bytes, inflated. Raises `UnsupportedCompressionType`, `InvalidRecord`."""
+        """Return the decompressed records. Raises `UnsupportedCompressionType` or `InvalidRecord`."""
         packed = self.buffer[RECORDS_AT:]
         codec = self.codec
         return bytes(packed) if codec == Codec.NONE else inflate(codec, packed)
@@ -204,7 +204,7 @@ class RecordBatch:
         return iter(self.decode())
 
     def decode(self, *, is_strict: bool = False) -> list[Record]:
-        """Return the records as a list; the fast way for consumers, who are strict about lengths."""
+        """Return the records as a list. This is the consumer's fast path, which checks lengths strictly."""
         is_append_time = self.attributes & TIMESTAMP_TYPE_BIT != 0
         return decode_records(
             self.payload(),
@@ -225,32 +225,32 @@ class RecordBatch:
 
 
 def next_batch_size(buffer: memoryview, position: i64) -> i64:
-    """Return the size in bytes of the batch or message that starts at `position`, of any magic; -1 where it is torn.
+    """Return the size of the batch of any magic at `position`, or -1 if the buffer ends within it.
 
-    Torn means that the buffer ends within it. Raises `CorruptMessage` where no batch can start like that.
+    Raises `CorruptMessage` if its length or magic is invalid.
     """
     return size_from_front(bytes(buffer[position : position + HEADER_TO_MAGIC_BYTES]), len(buffer) - position)
 
 
 def size_from_front(front: bytes, remaining: i64) -> i64:
-    """`next_batch_size` of what begins with `front`, as far as that goes, and has `remaining` bytes in all."""
+    """Like `next_batch_size`, given the first bytes and the total number of `remaining` bytes."""
     if remaining < LOG_OVERHEAD_BYTES:
         return -1
     length = i64(read_i32_be(front, BATCH_LENGTH_AT))
     if length < MIN_LENGTH or length > 0x7FFFFFFF - LOG_OVERHEAD_BYTES:
-        raise CorruptMessage(f"a record batch cannot be {length} bytes long")
+        raise CorruptMessage(f"invalid record batch length {length} (minimum {MIN_LENGTH})")
     if remaining < HEADER_TO_MAGIC_BYTES:
         return -1
     if front[MAGIC_AT] > CURRENT_MAGIC:
-        raise CorruptMessage(f"no record batch has magic {front[MAGIC_AT]}")
+        raise CorruptMessage(f"invalid record batch magic {front[MAGIC_AT]} (expected 0 to 2)")
     size: i64 = length + LOG_OVERHEAD_BYTES
     return size if size <= remaining else -1
 
 
 def split_batches(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatch]:
-    """Yield the v2 batches that stand one after the other in `buffer`, up to a torn one at its end.
+    """Yield the v2 batches in `buffer`, ignoring a truncated last one.
 
-    Raises `CorruptMessage` where no v2 batch can start; `legacy.split_any` reads older formats too.
+    Raises `CorruptMessage` for anything else; `legacy.split_any` also reads older formats.
     """
     view = memoryview(buffer)
     position: i64 = 0
@@ -265,6 +265,6 @@ def split_batches(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatc
 
 
 def stamp(buffer: bytearray | memoryview, base_offset: int, leader_epoch: int) -> None:
-    """Give a writable batch its place in the log. Both fields are outside the checksum."""
+    """Set the base offset and leader epoch in place. The checksum covers neither."""
     _OFFSET.pack_into(buffer, BASE_OFFSET_AT, base_offset)
     _EPOCH.pack_into(buffer, LEADER_EPOCH_AT, leader_epoch)

@@ -1,7 +1,7 @@
-"""`BatchBuilder`: records in, the bytes of one v2 batch out.
+"""Build v2 record batches.
 
-The producer fills one per partition, the state logs one per append. The exact size before compression is known all the
-time, so that a caller can stop at its limit; what compression saves is known only from `build`.
+The exact uncompressed size is always available, so that callers can stop at a limit. The compressed size is known only
+after `build`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _AFTER_CRC: Final = struct.Struct(">hiqqqhii")
 
 @final
 class BatchBuilder:
-    """Collects records with increasing offset deltas. Use it once: `build` ends it."""
+    """Collects records with increasing offset deltas. It cannot be reused after `build`."""
 
     __slots__ = (
         "_base_offset",
@@ -134,7 +134,7 @@ class BatchBuilder:
         value: bytes | None,
         headers: Headers = (),
     ) -> int:
-        """Add a record at an offset delta above the last one's, as compaction leaves them."""
+        """Add a record at a higher offset delta than the last; compaction leaves gaps."""
         assert offset_delta > self._last_offset_delta, "offset deltas must rise"
         if self._count == 0:
             if not self._has_delete_horizon:
@@ -148,18 +148,18 @@ class BatchBuilder:
         return int(offset_delta)
 
     def set_delete_horizon(self, delete_horizon_ms: i64) -> None:
-        """Say when tombstones may go (KIP-534). Before the first record, since times count from it from now on."""
-        assert self._count == 0, "records count from the base timestamp already"
+        """Set when tombstones may be deleted (KIP-534). Call before appending: it becomes the base timestamp."""
+        assert self._count == 0, "the delete horizon must be set before the first record"
         self._base_timestamp = delete_horizon_ms
         self._has_delete_horizon = True
 
     def extend_to(self, last_offset_delta: i64) -> None:
-        """Let the batch cover offsets behind its last record, which compaction took away."""
+        """Extend the batch over trailing offsets that compaction removed."""
         assert last_offset_delta >= self._last_offset_delta, "a batch cannot end before its last record"
         self._last_offset_delta = last_offset_delta
 
     def set_append_time(self, log_append_time_ms: i64) -> None:
-        """Make this the header's time for all records, whatever times they were appended with."""
+        """Set the log append time, which overrides the timestamps of all records."""
         self.timestamp_type = TimestampType.LOG_APPEND_TIME
         self._max_timestamp = log_append_time_ms
 
@@ -206,7 +206,7 @@ def assemble(
     base_sequence: int,
     count: int,
 ) -> bytes:
-    """Put a header with a right length and checksum before records that are packed already."""
+    """Prepend a header, with length and checksum, to encoded and possibly compressed records."""
     covered = _AFTER_CRC.pack(
         attributes,
         last_offset_delta,

@@ -1,7 +1,7 @@
-"""Control batches: transaction markers, and the records by which KRaft logs and snapshots speak of themselves.
+"""Control batches: transaction markers and KRaft control records.
 
-A control record's key is a version and a type. Values of transaction markers are known here, being two numbers; the
-KRaft ones are messages that `protocol.internal` encodes, so they come and go as bytes.
+The key holds a version and a type. Marker values are encoded here; KRaft values are opaque bytes, encoded by
+`protocol.internal`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ottla.records.record import Record
 
 
 class ControlType(IntEnum):
-    """What a control record says; the number is in its key."""
+    """The type in a control record's key."""
 
     UNKNOWN = -1
     ABORT = 0
@@ -50,27 +50,27 @@ def control_key(control_type: ControlType) -> bytes:
 
 
 def control_type_of(record: Record) -> ControlType:
-    """Return what a control record says, `UNKNOWN` for a type that came after this code. Raises `InvalidRecord`."""
+    """Return a control record's type, or `UNKNOWN` for a newer one. Raises `InvalidRecord`."""
     key = record.key
     if key is None or len(key) < _KEY.size:
         raise InvalidRecord("a control record needs a key of 4 bytes")
     version, number = _KEY.unpack_from(key)
     if version < 0:
-        raise InvalidRecord(f"a control record's key cannot have version {version}")
+        raise InvalidRecord(f"invalid control record key version {version}")
     return _KNOWN_TYPES.get(number, ControlType.UNKNOWN)
 
 
 def decode_end_transaction_marker(record: Record) -> EndTransactionMarker:
-    """Read a commit or abort marker; later versions may have more behind the epoch. Raises `InvalidRecord`."""
+    """Decode a commit or abort marker, ignoring fields of later versions. Raises `InvalidRecord`."""
     control_type = control_type_of(record)
     if control_type not in (ControlType.ABORT, ControlType.COMMIT):
         raise InvalidRecord(f"{control_type.name} does not end a transaction")
     value = record.value
     if value is None or len(value) < _MARKER_VALUE.size:
-        raise InvalidRecord("the end of a transaction needs a value of 6 bytes")
+        raise InvalidRecord("a transaction marker needs a value of 6 bytes")
     version, coordinator_epoch = _MARKER_VALUE.unpack_from(value)
     if version < 0:
-        raise InvalidRecord(f"the end of a transaction cannot have version {version}")
+        raise InvalidRecord(f"invalid transaction marker version {version}")
     return EndTransactionMarker(control_type, coordinator_epoch)
 
 
@@ -79,7 +79,7 @@ def marker_of(batch: RecordBatch) -> EndTransactionMarker | None:
     if not batch.is_control or not batch.has_producer_id:
         return None
     records = batch.decode()
-    if not records:  # compaction leaves such a header behind
+    if not records:  # compaction can leave an empty batch
         return None
     return decode_end_transaction_marker(records[0])
 

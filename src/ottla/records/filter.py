@@ -1,12 +1,10 @@
-"""The building block of compaction: batches in, the batches of what is to stay out.
+"""Filter record batches for compaction.
 
-What stays is decided by whoever compacts; this keeps the rest of a batch true to itself. A batch keeps its base and
-last offset, its producer fields and its codec, so that nobody who follows offsets or sequences stumbles. A batch that
-holds tombstones, or the marker of a transaction without data, gets at its first pass the time after which those may
-go, its delete horizon (KIP-534), in place of its base timestamp.
+The caller decides which records to retain. A batch keeps its base and last offset, producer fields and codec, so that
+offsets and sequences stay consistent. On the first pass, a batch with tombstones or with the marker of an empty
+transaction gets a delete horizon in place of its base timestamp (KIP-534).
 
-Batches of which everything stays are passed on byte for byte. Messages of magic 0 and 1 of which something goes become
-v2 batches.
+Fully retained batches are copied unchanged. Partly retained messages of magic 0 and 1 become v2 batches.
 """
 
 from __future__ import annotations
@@ -30,29 +28,29 @@ from ottla.records.record import Record
 
 
 class BatchRetention(Enum):
-    """What becomes of a batch."""
+    """Whether to retain a batch."""
 
     DELETE = 1
-    """It goes, and its records are not looked at."""
+    """Delete it without reading its records."""
     RETAIN_EMPTY = 2
-    """Its header stays even without records: it holds a producer's last sequence."""
+    """Retain the header even without records: it holds a producer's last sequence."""
     DELETE_EMPTY = 3
-    """It goes when no record stays."""
+    """Delete it if no record is retained."""
 
 
 class RetentionFilter(Protocol):
-    """Decides what stays."""
+    """Decides which batches and records to retain."""
 
     def check_batch(self, batch: RecordBatch | LegacyBatch) -> tuple[BatchRetention, bool]:
-        """Return what becomes of a batch, and whether it is the marker of a transaction that has no data left."""
+        """Return the batch's retention, and whether it is the marker of a transaction with no data left."""
 
     def should_retain(self, batch: RecordBatch | LegacyBatch, record: Record) -> bool:
-        """Say whether a record stays; of v2 batches it gets outlines, without values and headers (`outline`)."""
+        """Return whether to retain a record. Records of v2 batches are outlines, without values or headers."""
 
 
 @dataclass(slots=True)
 class FilterResult:
-    """What stayed, and what was counted on the way. Sizes in bytes; -1 where nothing stayed."""
+    """The retained batches and their statistics. Sizes are bytes; offsets and times are -1 if none was retained."""
 
     output: list[bytes] = field(default_factory=list)
     records_read: int = 0
@@ -62,10 +60,10 @@ class FilterResult:
     max_offset: int = NO_OFFSET
     max_timestamp_ms: int = NO_TIMESTAMP_MS
     last_offset_of_max_timestamp: int = NO_OFFSET
-    """Last offset of the first batch that has the largest timestamp, as a time index enters it."""
+    """For the time index: the last offset of the first batch with the largest timestamp."""
 
     def keep(self, data: bytes, records: int, *, max_offset: int, max_timestamp_ms: int, last_offset: int) -> None:
-        """Enter one batch that stays."""
+        """Add a retained batch."""
         self.output.append(data)
         self.records_retained += records
         self.bytes_retained += len(data)
@@ -76,9 +74,9 @@ class FilterResult:
 
 
 def filter_batches(data: bytes, retention: RetentionFilter, *, now_ms: int, delete_retention_ms: int) -> FilterResult:
-    """Keep of the batches in `data` what `retention` keeps; a torn batch at the end is left out.
+    """Filter the batches in `data` by `retention`, ignoring a truncated last one.
 
-    Tombstones that stay may go `delete_retention_ms` after `now_ms`. Raises `CorruptMessage`, `InvalidRecord`.
+    Retained tombstones expire `delete_retention_ms` after `now_ms`. Raises `CorruptMessage` or `InvalidRecord`.
     """
     result = FilterResult()
     horizon_ms = min(now_ms + delete_retention_ms, (1 << 63) - 1)
@@ -94,7 +92,7 @@ def filter_batches(data: bytes, retention: RetentionFilter, *, now_ms: int, dele
         retained = [index for index, record in enumerate(records) if retention.should_retain(batch, record)]
         result.records_read += len(records)
         if len(retained) == len(records) and records and not _needs_horizon(batch, records, is_marker_of_nothing):
-            _keep_whole(batch, len(records), result)
+            _keep_unchanged(batch, len(records), result)
         elif retained:
             kept = pick(batch, retained)
             _keep_records(batch, kept, result, is_marker_of_nothing, horizon_ms)
@@ -104,7 +102,7 @@ def filter_batches(data: bytes, retention: RetentionFilter, *, now_ms: int, dele
 
 
 def pick(batch: RecordBatch | LegacyBatch, indexes: list[int]) -> list[Record]:
-    """Return some of a batch's records, whole, in their order."""
+    """Fully decode the selected records of a batch, in order."""
     if isinstance(batch, RecordBatch):
         return pick_records(batch, indexes)
     records = list(batch.records())
@@ -112,18 +110,18 @@ def pick(batch: RecordBatch | LegacyBatch, indexes: list[int]) -> list[Record]:
 
 
 def outlines(batch: RecordBatch | LegacyBatch, data: bytes, position: int) -> list[Record]:
-    """Return a batch's records; of a v2 batch, which stands in `data` at a position, outlines."""
+    """Return the records of a legacy batch, or the outlines of a v2 batch at a position in `data`."""
     return outline_batch(batch, data, position) if isinstance(batch, RecordBatch) else list(batch.records())
 
 
 def _needs_horizon(batch: RecordBatch | LegacyBatch, retained: list[Record], is_marker_of_nothing: bool) -> bool:
-    """Say whether a batch is to get its delete horizon now."""
+    """Return whether this pass must set the batch's delete horizon."""
     if not isinstance(batch, RecordBatch) or batch.has_delete_horizon:
         return False
     return is_marker_of_nothing or any(record.value is None for record in retained)
 
 
-def _keep_whole(batch: RecordBatch | LegacyBatch, count: int, result: FilterResult) -> None:
+def _keep_unchanged(batch: RecordBatch | LegacyBatch, count: int, result: FilterResult) -> None:
     result.keep(
         bytes(batch.buffer),
         count,
@@ -140,7 +138,7 @@ def _keep_records(
     is_marker_of_nothing: bool,
     horizon_ms: int,
 ) -> None:
-    """Keep some records of a batch, or all with a horizon that they get."""
+    """Rebuild a batch that loses records or gains a delete horizon."""
     needs_horizon = _needs_horizon(batch, retained, is_marker_of_nothing)
     data = _rebuild(batch, retained, horizon_ms if needs_horizon else None)
     rebuilt = RecordBatch(data)
@@ -176,7 +174,7 @@ def _rebuild(batch: RecordBatch | LegacyBatch, retained: list[Record], horizon_m
 
 
 def _keep_header(batch: RecordBatch, result: FilterResult) -> None:
-    """Leave a batch without records, which still says where its producer's sequence was."""
+    """Retain an empty batch, which preserves its producer's sequence."""
     header = assemble(
         b"",
         base_offset=batch.base_offset,

@@ -1,8 +1,8 @@
-"""Messages as Kafka 0.7 and Jafka write them: check a set, take its payloads out, make messages of payloads.
+"""Validate, read and build the message sets of Kafka 0.7 and Jafka.
 
-A set is entries, nothing around them: 4 bytes size of the message, then the message: 1 byte magic (1), 1 attributes
-(low two bits: 0 plain, 1 gzip), 4 CRC-32 of the payload alone, payload. A gzip message's payload inflates to a set
-again. There are no keys, no times and no offsets: a message's place is the byte at which it stands.
+Each entry is a 4-byte size and a message: 1 byte of magic (1), 1 of attributes (low two bits: 0 plain, 1 gzip), the
+4-byte CRC-32 of the payload, and the payload. A gzip payload is a nested set. There are no keys, timestamps or offsets:
+a message is addressed by its byte position.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ GZIP: Final = 1
 CODEC_BITS: Final = 3
 _DEEPEST: Final = 8
 MESSAGE_COST_BYTES: Final = 256
-"""What an inner message counts for besides its bytes: many empty ones deflate to nothing, and cost the most time."""
+"""Charged against the size limit per inner message: empty ones compress well but take the most time."""
 MAX_PAYLOAD_BYTES: Final = (1 << 31) - 1
 STEP_MESSAGES: Final = 256
 STEP_BYTES: Final = 256 * 1024
@@ -35,7 +35,7 @@ PIECE_BYTES: Final = 4 * 1024 * 1024
 
 
 class Piece(NamedTuple):
-    """Where a run of whole messages of a set ends, and how many payloads are in it."""
+    """The end position and payload count of a run of complete messages."""
 
     end: int
     payload_count: int
@@ -43,11 +43,10 @@ class Piece(NamedTuple):
 
 @final
 class SetWalk:
-    """Goes through a produced set and checks every message, inner ones too, some at a time.
+    """Validates a produced set incrementally, including nested messages. A truncated last entry is ignored.
 
-    A last entry that is cut is left out. Raises, when it is come to, `CorruptMessage` or `InvalidRecord` for anything
-    damaged or unknown, for what inflates to more than the limit (an inner message counts `MESSAGE_COST_BYTES` besides)
-    and for a set of which nothing is whole, `MessageTooLarge` for an outer payload above the limit.
+    Raises `MessageTooLarge` for an oversized outer payload. Raises `CorruptMessage` or `InvalidRecord` for corrupt or
+    unsupported data, a set without a complete message, or one that exceeds the decompression limit.
     """
 
     __slots__ = ("_count", "_left_bytes", "_levels", "_max_payload_bytes", "_piece_start", "is_over", "pieces")
@@ -55,14 +54,14 @@ class SetWalk:
     def __init__(
         self, data: bytes | memoryview, max_payload_bytes: int, *, max_inflated_bytes: int = MAX_INFLATED_BYTES
     ) -> None:
-        self._levels = [_Level(data, is_inner=False)]  # the set, and within it those that are gone through now
+        self._levels = [_Level(data, is_inner=False)]  # the stack of nested sets being read
         self._max_payload_bytes = max_payload_bytes
         self._left_bytes = max_inflated_bytes
         self._count = 0  # payloads since the last piece
         self._piece_start = 0
         self.is_over = False
         self.pieces: list[Piece] = []
-        """What was gone through of the set itself, of `PIECE_BYTES` each, or one message."""
+        """The validated part of the outer set, in pieces of `PIECE_BYTES` or one message."""
 
     @property
     def end(self) -> int:
@@ -70,7 +69,7 @@ class SetWalk:
         return self.pieces[-1].end if self.pieces else 0
 
     def take(self) -> list[bytes]:
-        """Return the payloads of the next messages, inflated, in order: of a step's worth."""
+        """Return the decompressed payloads of the next step, in order."""
         payloads: list[bytes] = []
         left_messages = STEP_MESSAGES
         while left_messages > 0 and not self.is_over:
@@ -78,14 +77,14 @@ class SetWalk:
         return payloads
 
     def _take_from(self, level: _Level, most: int, payloads: list[bytes]) -> int:
-        """Take messages of one set until they are many, or another set is to be gone through; returns how many."""
+        """Read one set until the step is full or the nesting level changes; return the message count."""
         data, start = level.window()
         position = level.position - start
         for taken in range(most):
             end = _entry_end(data, position)
             if not end:
                 if position and start + len(data) < len(level.data):
-                    return most  # the window ends, and with it the step
+                    return most  # the end of the window ends the step
                 self._leave(level)
                 return taken + 1
             payload = data[position + ENTRY_BYTES : end]
@@ -93,9 +92,9 @@ class SetWalk:
             if level.is_inner:
                 self._count_inner()
             elif len(payload) > self._max_payload_bytes:
-                raise MessageTooLarge(f"a payload may have {self._max_payload_bytes} bytes")
+                raise MessageTooLarge(f"the payload exceeds the limit of {self._max_payload_bytes} bytes")
             if magic != MAGIC:
-                raise CorruptMessage(f"a message of magic {magic}")
+                raise CorruptMessage(f"unsupported message magic {magic} (expected 1)")
             if zlib.crc32(payload) != crc:
                 raise CorruptMessage("a message fails its checksum")
             position = end
@@ -115,15 +114,15 @@ class SetWalk:
             raise InvalidRecord("a compressed set has too many messages")
 
     def _enter(self, payload: bytes, codec: int) -> None:
-        """Go through the set in a compressed payload next."""
+        """Descend into the set in a compressed payload."""
         if codec != GZIP or len(self._levels) > _DEEPEST:
-            raise CorruptMessage(f"a message of codec {codec} at depth {len(self._levels) - 1}")
+            raise CorruptMessage(f"unsupported codec {codec} at nesting depth {len(self._levels) - 1}")
         inner = inflate(Codec.GZIP, memoryview(payload), self._left_bytes)
         self._left_bytes -= len(inner)
         self._levels.append(_Level(inner, is_inner=True))
 
     def _leave(self, level: _Level) -> None:
-        """No more messages are whole in the set that is gone through now."""
+        """Finish the current set, which has no further complete message."""
         if len(self._levels) > 1:
             if level.position != len(level.data):
                 raise CorruptMessage("a compressed set ends within a message")
@@ -136,7 +135,7 @@ class SetWalk:
         if level.position > self.end:
             self._end_piece(level.position)
         elif level.data and not level.position:
-            raise CorruptMessage("no message of the set is whole")
+            raise CorruptMessage("the message set has no complete message")
 
     def _end_piece(self, end: int) -> None:
         self.pieces.append(Piece(end, self._count))
@@ -146,7 +145,7 @@ class SetWalk:
 
 @final
 class _Level:
-    """A set, and how far it was gone through."""
+    """A set and the read position in it."""
 
     __slots__ = ("data", "is_inner", "position")
 
@@ -156,9 +155,9 @@ class _Level:
         self.position = 0
 
     def window(self) -> tuple[bytes, int]:
-        """Return what comes next, one message at least, and where in the set that begins. Raises `CorruptMessage`.
+        """Return a window of at least one message, and its position in the set. Raises `CorruptMessage`.
 
-        What is not bytes yet is copied by windows, as bytes are faster to look at.
+        Windows are copied to `bytes`, which is faster to index.
         """
         if isinstance(self.data, bytes):
             return self.data, 0
@@ -170,7 +169,7 @@ class _Level:
 
 
 def payloads_of(data: bytes, max_payload_bytes: int = MAX_PAYLOAD_BYTES) -> list[bytes]:
-    """Return the payloads of all whole messages of a set, or of one message. Raises as `SetWalk`."""
+    """Return the payloads of all complete messages in a set. Raises as `SetWalk`."""
     payloads: list[bytes] = []
     walk = SetWalk(data, max_payload_bytes)
     while not walk.is_over:
@@ -179,15 +178,15 @@ def payloads_of(data: bytes, max_payload_bytes: int = MAX_PAYLOAD_BYTES) -> list
 
 
 def entry_size(front: bytes) -> int:
-    """Return how many bytes the message takes that begins with these four. Raises `CorruptMessage`."""
+    """Return the size of an entry from its first four bytes. Raises `CorruptMessage`."""
     (size,) = _SIZE.unpack_from(front)
     if size < FRONT_BYTES:
-        raise CorruptMessage(f"a message cannot have {size} bytes")
+        raise CorruptMessage(f"invalid message size {size}")
     return SIZE_BYTES + int(size)
 
 
 def _entry_end(data: bytes, position: int) -> int:
-    """Where the entry at `position` ends; 0 where the data ends first."""
+    """Return the end of the entry at `position`, or 0 if it is truncated."""
     if position + SIZE_BYTES > len(data):
         return 0
     end = position + entry_size(data[position : position + SIZE_BYTES])
@@ -203,20 +202,20 @@ def build_set(payloads: Iterable[bytes]) -> bytes:
 
 
 def values_of(batch: RecordBatch) -> list[bytes]:
-    """Return the values of a batch whose records have nothing else, their times left out, as messages are.
+    """Return a batch's values, dropping timestamps.
 
-    Raises `UnsupportedForMessageFormat`.
+    Raises `UnsupportedForMessageFormat` if the batch holds anything else that Jafka's format cannot store.
     """
     if batch.has_producer_id or batch.is_control:
         raise UnsupportedForMessageFormat(
-            "the topic is in Jafka's format, which has no place for what idempotent producers number: "
-            "take acks=1 or enable.idempotence=false"
+            "the topic is in Jafka's format, which cannot store the sequence numbers of idempotent producers; "
+            "set acks=1 or enable.idempotence=false"
         )
     values: list[bytes] = []
     for record in batch.decode():
         if record.key is not None or record.headers or record.value is None:
             raise UnsupportedForMessageFormat(
-                "the topic is in Jafka's format, where a record is a value: it can have no key, no headers and no null"
+                "the topic is in Jafka's format, which stores no key, no headers and no null value"
             )
         values.append(record.value)
     return values

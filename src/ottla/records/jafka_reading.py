@@ -1,7 +1,7 @@
-"""A stored set of Jafka's messages, walked: how many records are in it, and these as a record batch of Kafka.
+"""Count the records in a stored Jafka message set, or convert them to a Kafka batch.
 
-A plain message is one record, a compressed one as many as are in it. Every message is checked. A walk ends before a
-message that is cut; what is damaged is told where a walk begins with it, so that what stands before it counts.
+A compressed message holds several records. Every message is validated. A scan stops before a truncated or corrupt
+message, so that earlier records are delivered; only a scan that starts at the corruption raises.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ NO_LIMIT: Final = (1 << 63) - 1
 
 
 class Walked(NamedTuple):
-    """How far a walk came: where the next message begins, and how many records are in those before it."""
+    """The result of a scan: the position of the next message and the number of records before it."""
 
     end: int
     records: int
     is_over: bool
-    """True where it ended before the next message because no more was wanted."""
+    """Whether the scan stopped at its limit."""
 
 
 def count_records(data: bytes, max_count: int = NO_LIMIT) -> Walked:
-    """Count records, up to the message that would make them more than `max_count`.
+    """Count the records of complete messages, up to `max_count`.
 
-    Raises `CorruptMessage`, `InvalidRecord` and the like for a first message that is damaged.
+    Raises `CorruptMessage` or `InvalidRecord` if the first message is corrupt.
     """
     position = count = 0
     while True:
@@ -46,11 +46,10 @@ def count_records(data: bytes, max_count: int = NO_LIMIT) -> Walked:
 def fill_batch(
     batch: BatchBuilder, data: bytes, skipped: int, max_bytes: int, max_count: int, *, at_least_one: bool
 ) -> Walked:
-    """Append the values of records to a batch, but for the first `skipped` ones, until it is full.
+    """Append record values to a batch, after the first `skipped`, up to `max_count` records or `max_bytes`.
 
-    A batch is full that has `max_count` records, or would have more than `max_bytes` with the next one; with
-    `at_least_one` the first is taken whatever its size. The walk then ends before the message of the record that it
-    came to. Raises as `count_records`.
+    With `at_least_one`, the first record may exceed `max_bytes`. The scan stops before the message that holds the next
+    record. Raises as `count_records`.
     """
     position = count = 0
     while True:
@@ -69,9 +68,9 @@ def fill_batch(
 
 
 def _message_at(data: bytes, position: int) -> tuple[int, list[bytes]]:
-    """Return where the message at `position` ends and the values of its records; 0 where a walk ends before it.
+    """Return the end and the record values of the message at `position`.
 
-    That is a message that is cut, or damaged and not the first; a first one that is damaged raises.
+    The end is 0 if the message is truncated or corrupt, but a corrupt first message raises.
     """
     if position + ENTRY_BYTES > len(data):
         return 0, []
@@ -85,7 +84,7 @@ def _message_at(data: bytes, position: int) -> tuple[int, list[bytes]]:
             return end, [value]
     try:
         if size < FRONT_BYTES:
-            raise CorruptMessage(f"a message cannot have {size} bytes")
+            raise CorruptMessage(f"invalid message size {size}")
         return end, payloads_of(data[position:end])
     except KafkaError:
         if position:

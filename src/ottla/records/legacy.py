@@ -1,11 +1,10 @@
-"""Message sets of magic 0 and 1, written before Kafka 0.11: read them, and make v2 batches of them.
+"""Read message sets of magic 0 and 1 (before Kafka 0.11) and convert them to v2 batches.
 
-A Kafka 4 broker refuses them in Produce, but data directories may still hold them and Kafka 0.7's dialect brings them.
+Kafka 4 rejects them in Produce, but data directories may still hold them.
 
-A message: 8 bytes offset, 4 size of the rest, 4 CRC-32 of what follows it, 1 magic, 1 attributes, 8 timestamp (magic 1
-only), then key and value, each with a 4-byte length (-1: null). A compressed message is a wrapper: its value inflates
-to a message set. Its offset is that of the last inner message; inner offsets are absolute in magic 0 and relative in
-magic 1.
+Message layout, in bytes: offset (8), size of the rest (4), CRC-32 of the rest (4), magic (1), attributes (1), timestamp
+(8, magic 1 only), then key and value, each with a 4-byte length (-1 for null). A compressed message wraps a message set
+and has the offset of its last message. Inner offsets are absolute in magic 0 and relative in magic 1.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _COVERED_AT: Final = 16
 _ATTRIBUTES_AT: Final = 17
 _TIMESTAMP_AT: Final = 18
 _KEY_AT: Final = (18, 26)
-"""Where the key's length stands, by magic."""
+"""The position of the key length, by magic."""
 
 
 class _Message(NamedTuple):
@@ -81,7 +80,7 @@ class LegacyBatch:
 
     @property
     def timestamp_type(self) -> TimestampType | None:
-        """None for magic 0, which has no time."""
+        """None for magic 0, which has no timestamps."""
         if self.magic == 0:
             return None
         is_append_time = self.buffer[_ATTRIBUTES_AT] & TIMESTAMP_TYPE_BIT
@@ -101,7 +100,7 @@ class LegacyBatch:
 
     @property
     def base_offset(self) -> int:
-        """The first record's offset, for which a wrapper has to be inflated. Raises what `records` raises."""
+        """The first record's offset. Decompresses a wrapper, and raises as `records`."""
         if self.codec == Codec.NONE:
             return self.last_offset
         return int(next(self.records()).offset)
@@ -133,7 +132,7 @@ def _unwrap(outer: _Message, codec: Codec, limit_bytes: int) -> list[Record]:
 
 
 def _offset_shift(outer: _Message, last_inner_offset: int) -> int:
-    """Return what makes relative inner offsets absolute: nothing at 0, where early librdkafka left its wrappers."""
+    """Return the base of relative inner offsets; 0 for a wrapper at offset 0, as early librdkafka wrote them."""
     if outer.offset == 0:
         return 0
     if outer.offset < last_inner_offset:
@@ -143,33 +142,33 @@ def _offset_shift(outer: _Message, last_inner_offset: int) -> int:
 
 def _inner_messages(outer: _Message, codec: Codec, limit_bytes: int) -> list[_Message]:
     if codec == Codec.ZSTD:
-        raise InvalidRecord("zstd came after message sets")
+        raise InvalidRecord("zstd is not supported with magic 0 or 1")
     if outer.value is None:
-        raise InvalidRecord("a wrapper without a value")
+        raise InvalidRecord("compressed message has a null value")
     packed = memoryview(outer.value)
     if codec == Codec.LZ4 and outer.magic == 0:
-        from ottla.records.lz4_frame import inflate_lz4  # with its library, see `compression`
+        from ottla.records.lz4_frame import inflate_lz4  # loads the codec library
 
         data = inflate_lz4(packed, limit_bytes, check_header=False)
     else:
         data = inflate(codec, packed, limit_bytes)
     inner = [_parse_message(bytes(piece)) for piece in _split(memoryview(data))]
     if not inner:
-        raise InvalidRecord("a wrapper without messages in it")
+        raise InvalidRecord("compressed message has no inner messages")
     for message in inner:
         if message.magic != outer.magic:
             raise InvalidRecord(f"a wrapper of magic {outer.magic} holds a message of magic {message.magic}")
         if message.attributes & CODEC_BITS:
-            raise InvalidRecord("a wrapper inside a wrapper")
+            raise InvalidRecord("nested compression is not allowed")
     return inner
 
 
 def _parse_message(data: bytes) -> _Message:
     magic = data[MAGIC_AT]
     if magic >= CURRENT_MAGIC:
-        raise InvalidRecord(f"a record batch of magic {magic} inside a message set")
+        raise InvalidRecord(f"invalid magic {magic} in a message set (expected 0 or 1)")
     if len(data) < LOG_OVERHEAD_BYTES + _KEY_AT[magic] - 4:
-        raise InvalidRecord("a message is cut short")
+        raise InvalidRecord("a message is truncated")
     key, position = _read_field(data, _KEY_AT[magic])
     value, _ = _read_field(data, position)
     timestamp = read_i64_be(data, _TIMESTAMP_AT) if magic == 1 else i64(NO_TIMESTAMP_MS)
@@ -178,13 +177,13 @@ def _parse_message(data: bytes) -> _Message:
 
 def _read_field(data: bytes, position: int) -> tuple[bytes | None, int]:
     if len(data) - position < 4:
-        raise InvalidRecord("a message is cut short")
+        raise InvalidRecord("a message is truncated")
     size = int(read_i32_be(data, position))
     position += 4
     if size < 0:
         return None, position
     if size > len(data) - position:
-        raise InvalidRecord("a message is cut short")
+        raise InvalidRecord("a message is truncated")
     return data[position : position + size], position + size
 
 
@@ -199,21 +198,21 @@ def _split(view: memoryview) -> Iterator[memoryview]:
 
 
 def split_any(buffer: bytes | bytearray | memoryview) -> Iterator[RecordBatch | LegacyBatch]:
-    """Yield batches and messages of all formats that stand in `buffer`, up to a torn one at its end.
+    """Yield the batches of any format in `buffer`, ignoring a truncated last one.
 
-    Raises `CorruptMessage` where none can start.
+    Raises `CorruptMessage` for an invalid length or magic.
     """
     for piece in _split(memoryview(buffer)):
         yield RecordBatch(piece) if piece[MAGIC_AT] == CURRENT_MAGIC else LegacyBatch(piece)
 
 
 def valid_bytes(buffer: bytes | bytearray | memoryview) -> int:
-    """Return how many bytes at the start of `buffer` are whole batches. Raises `CorruptMessage`."""
+    """Return the size of the complete batches at the start of `buffer`. Raises `CorruptMessage`."""
     return sum(len(piece) for piece in _split(memoryview(buffer)))
 
 
 def convert(batches: Iterable[LegacyBatch], *, codec: Codec = Codec.NONE, level: int | None = None) -> bytes:
-    """Make one v2 batch of messages in offset order; offsets and times stay. Raises `InvalidRecord` without any."""
+    """Convert ordered messages to a v2 batch, keeping offsets and timestamps. Raises `InvalidRecord` if empty."""
     builder: BatchBuilder | None = None
     base_offset = 0
     for batch in batches:

@@ -1,7 +1,6 @@
-"""Records without their values and headers: what compaction asks of most of them; and a few of them whole.
+"""Outlines: records decoded without values and headers, which is all that compaction needs of most.
 
-In an outline a value is empty where there is one, None where it is null; there are no headers. What is skipped is not
-looked into: the checksum vouches for it.
+An outline's value is None for a tombstone and empty otherwise. Skipped bytes are validated only by the batch checksum.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ _SOME_VALUE: Final = b""
 
 
 def outline_batch(batch: RecordBatch, data: bytes, position: i64) -> list[Record]:
-    """Return the outlines of a batch that stands in `data` at a position. Raises as `RecordBatch.decode`."""
+    """Return the outlines of the batch at a position in `data`. Raises as `RecordBatch.decode`."""
     if batch.codec == Codec.NONE:
         return outline_records(
             data,
@@ -48,7 +47,7 @@ def outline_records(
             size, position = read_varint(payload, position)
             record_end: i64 = position + size
             if size < 0 or record_end > end:
-                raise InvalidRecord(f"record {index} of the batch has a length of {size}")
+                raise InvalidRecord(f"record {index} of the batch has the invalid length {size}")
             timestamp_delta, position = read_varlong(payload, position + 1)
             offset_delta, position = read_varint(payload, position)
             key: bytes | None = None
@@ -58,23 +57,23 @@ def outline_records(
                 position += field_size
             field_size, position = read_varint(payload, position)
             if position + field_size > record_end:
-                raise InvalidRecord(f"record {index} of the batch has a value that is longer than itself")
+                raise InvalidRecord(f"record {index} of the batch has a value that is longer than the record")
             value: bytes | None = _SOME_VALUE if field_size >= 0 else None
             timestamp = add_timestamps(base_timestamp, timestamp_delta)
             records.append(Record(base_offset + offset_delta, timestamp, key, value))
             position = record_end
             index += 1
     except IndexError:
-        raise InvalidRecord(f"record {index} of the batch is cut short") from None
+        raise InvalidRecord(f"record {index} of the batch is truncated") from None
     except VarintError as error:
         raise InvalidRecord(f"record {index} of the batch has {error}") from None
     if position != end:
-        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch announces")
+        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch declares")
     return records
 
 
 def pick_records(batch: RecordBatch, indexes: list[int]) -> list[Record]:
-    """Return the records at some rising indexes, whole; the others are not decoded. Raises as `RecordBatch.decode`."""
+    """Fully decode only the records at the given ascending indexes. Raises as `RecordBatch.decode`."""
     payload = batch.payload()
     base_offset = batch.base_offset
     is_append_time = batch.timestamp_type == TimestampType.LOG_APPEND_TIME
@@ -100,5 +99,5 @@ def pick_records(batch: RecordBatch, indexes: list[int]) -> list[Record]:
             position = end
             passed += 1
     except (IndexError, VarintError):
-        raise InvalidRecord(f"record {passed} of the batch is cut short") from None
+        raise InvalidRecord(f"record {passed} of the batch is truncated") from None
     return records

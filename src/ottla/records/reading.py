@@ -1,18 +1,16 @@
-"""What a consumer sees of fetched log bytes: which records, where it is afterwards, and how far behind.
+"""Decode fetched log bytes as a consumer does. Shared by the client, `ottla.decode` and the log file tools.
 
-One rule book for our consumer, for `ottla.decode` and for whoever reads a log file. Bytes come as a fetch brings them:
-whole batches from the one that holds the fetch offset on, the last one perhaps cut. Then:
+The input starts with the batch that contains the fetch offset. The limit is the high watermark or, under
+read_committed, the last stable offset if that is lower.
 
-1. A batch that is cut at the end is left alone, before anything else about it is looked at.
-2. A batch that ends below the fetch offset is passed over, one that begins at the limit or above ends the reading;
-   neither is checksummed. The limit is the high watermark; for committed records only, the last stable offset if lower.
-3. Any other batch is taken whole or not at all: checksum first, over the packed bytes, then its records' structure.
-   A damaged one ends the reading; what came before it stays.
-4. Records from the fetch offset up to the limit are seen, except control records, and except those of aborted
-   transactions where only committed ones are wanted (KIP-98).
+1. A truncated last batch is ignored without further checks.
+2. A batch below the fetch offset is skipped, and one at or above the limit ends the read. Neither is checksummed.
+3. Other batches are validated as a unit, checksum first. A corrupt one ends the read; earlier records are kept.
+4. Records from the fetch offset to the limit are returned, except control records and, under read_committed,
+   aborted records (KIP-98).
 
-`position` is one past the last record seen. `next_fetch_offset` is one past the last batch passed: it moves on where a
-batch's last records are compacted away, void or control records, so that they are not fetched for ever.
+`position` follows the last returned record. `next_fetch_offset` follows the last batch read, so that trailing
+compacted, aborted or control records are not fetched forever.
 """
 
 from __future__ import annotations
@@ -43,11 +41,11 @@ from ottla.records.legacy import LegacyBatch
 from ottla.records.record import Record
 
 NO_LIMIT: Final = (1 << 63) - 1
-"""For readers of a broker's answers, in which nothing stands that they may not see."""
+"""For Fetch responses, which the broker has already limited."""
 
 
 class Damage(Enum):
-    """In what way a batch cannot be read; the value is the name that programs are told."""
+    """Why a batch is unreadable. The values are public error names."""
 
     CRC = "corrupt_crc"
     RECORD = "corrupt_record"
@@ -57,7 +55,7 @@ class Damage(Enum):
 
 @dataclass(frozen=True)
 class Problem:
-    """Why the reading ended early: `error` is what our consumer raises. `base_offset` is -1 where none was read."""
+    """Why a read ended early. The consumer raises `error`; `base_offset` is -1 if unknown."""
 
     damage: Damage
     error: KafkaError
@@ -73,9 +71,9 @@ Batches = list[RecordBatch | LegacyBatch]
 
 
 def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool) -> tuple[Batches, Problem | None]:
-    """Return the whole batches of `buffer`, and why they end before its end where that is not a cut.
+    """Return the complete batches of `buffer`, and the problem that follows them, if any.
 
-    Formats before magic 2 are a problem unless `with_legacy`.
+    Truncation is not a problem. Formats before magic 2 are, unless `with_legacy` is set.
     """
     view = memoryview(buffer)
     batches: Batches = []
@@ -87,15 +85,15 @@ def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool)
         if end > len(view):
             break
         if length < MIN_LENGTH:
-            return batches, _unreadable(Damage.BATCH, f"a record batch cannot be {length} bytes long")
+            return batches, _unreadable(Damage.BATCH, f"invalid record batch length {length}")
         magic = front[MAGIC_AT]
         if magic > CURRENT_MAGIC or (magic < CURRENT_MAGIC and not with_legacy):
-            return batches, _unreadable(Damage.MAGIC, f"a batch of magic {magic} cannot be read")
+            return batches, _unreadable(Damage.MAGIC, f"unsupported record batch magic {magic}")
         piece = view[position:end]
         if magic < CURRENT_MAGIC:
             batches.append(LegacyBatch(piece))
         elif length < HEADER_BYTES - LOG_OVERHEAD_BYTES:
-            return batches, _unreadable(Damage.BATCH, f"a record batch of magic 2 cannot be {length} bytes long")
+            return batches, _unreadable(Damage.BATCH, f"length {length} is too short for a v2 record batch")
         else:
             batches.append(RecordBatch(piece))
         position = end
@@ -108,9 +106,9 @@ def _unreadable(damage: Damage, text: str) -> Problem:
 
 @final
 class Aborted:
-    """Which producers' records are void at the offset that has been reached (KIP-98).
+    """Tracks aborted transactions during a read (KIP-98).
 
-    Fed with the broker's list. A producer is void from its transaction's first offset to its abort marker.
+    A producer's records are aborted from the first offset that the broker lists up to the abort marker.
     """
 
     __slots__ = ("_ahead", "_void")
@@ -121,7 +119,7 @@ class Aborted:
         self._void: set[int] = set()
 
     def is_void(self, batch: RecordBatch) -> bool:
-        """True for a batch of an aborted transaction. Batches must be shown in order, control batches too."""
+        """Return whether the batch is aborted. Call for every batch in order, including control batches."""
         if not self._ahead and not self._void:
             return False
         last_offset = batch.last_offset
@@ -135,14 +133,14 @@ class Aborted:
         return batch.is_transactional and batch.producer_id in self._void
 
     def pass_over(self, batch: RecordBatch) -> None:
-        """A batch below the fetch offset: it may end transactions; if it is damaged, that is nobody's concern."""
+        """Skip a batch below the fetch offset. It may end a transaction; corruption in it is ignored."""
         with suppress(InvalidRecord, UnsupportedCompressionType):
             self.is_void(batch)
 
 
 @final
 class RecordReader:
-    """Reads batches one after the other, each when it is asked for, by the rules above."""
+    """Decodes batches on demand, by the rules of this module."""
 
     __slots__ = (
         "_aborted",
@@ -167,7 +165,7 @@ class RecordReader:
         aborted: Aborted | None = None,
         check_crcs: bool = True,
     ) -> None:
-        """`end` is the problem that stands behind the last batch. `aborted` only where committed records are wanted."""
+        """`end` is the problem after the last batch, if any. Pass `aborted` only under read_committed."""
         self._batches = batches
         self._index = 0
         self._end = end
@@ -177,16 +175,16 @@ class RecordReader:
         self.position = fetch_offset
         self.next_fetch_offset = fetch_offset
         self.leader_epoch = -1
-        """Epoch of the last batch that was passed, -1 for none."""
+        """The epoch of the last batch read, or -1."""
         self.problem: Problem | None = None
-        """Why there is no more, once `next_records` came to it; the offsets stay before it."""
+        """Set when `next_records` reaches unreadable data; the offsets do not advance past it."""
 
     @property
     def batches_passed(self) -> int:
         return self._index
 
     def next_records(self) -> list[Record]:
-        """Return the next batch's visible records; an empty list at the end, or where `problem` tells why not."""
+        """Return the next batch's visible records; an empty list at the end or after setting `problem`."""
         batches = self._batches
         while self._index < len(batches):
             batch = batches[self._index]
@@ -214,7 +212,7 @@ class RecordReader:
         return []
 
     def _problem_of(self, batch: RecordBatch | LegacyBatch, records: list[Record]) -> Problem | None:
-        """Put what is visible of a batch, within its bounds or not, into `records`; return what forbids it."""
+        """Decode a batch's visible records into `records`, ignoring offset bounds; return any problem."""
         if self._check_crcs and not batch.is_crc_valid():
             return _problem(Damage.CRC, CorruptMessage("the batch fails its checksum"), batch)
         try:
@@ -231,7 +229,7 @@ class RecordReader:
         return None
 
     def _within(self, records: list[Record]) -> list[Record]:
-        """Leave out what is below the fetch offset or at the limit and above; batches end there, so it is rare."""
+        """Drop records outside the offset bounds. This is rare, since the bounds are usually batch boundaries."""
         if not records:
             return records
         first_wanted, limit = self.next_fetch_offset, self._limit
@@ -247,20 +245,20 @@ def _problem(damage: Damage, error: KafkaError, batch: RecordBatch | LegacyBatch
 
 @dataclass(frozen=True)
 class Decoded:
-    """What `decode` found. Offsets are numbers of records; `lag` is how many are left below the limit."""
+    """The result of `decode`. `lag` is the number of offsets left below the limit."""
 
     records: list[Record]
     position: int
     """One past the last record, or the fetch offset without any."""
     lag: int
     next_fetch_offset: int
-    """Where to fetch from next: never below `position`, and above it where nothing more is to be seen."""
+    """The offset to fetch next: `position`, or higher if only invisible records lie between."""
     problem: Problem | None = None
-    """Why the rest cannot be read, None when all that is visible was."""
+    """Why the rest is unreadable, or None."""
 
     @property
     def error(self) -> str | None:
-        """`corrupt_crc`, `corrupt_record`, `corrupt_batch` or `unsupported_magic`; None when all went well."""
+        """`corrupt_crc`, `corrupt_record`, `corrupt_batch`, `unsupported_magic` or None."""
         return None if self.problem is None else self.problem.name
 
 
@@ -273,11 +271,18 @@ def decode(
     last_stable_offset: int | None = None,
     aborted_transactions: Sequence[tuple[int, int]] = (),
 ) -> Decoded:
-    """Decode the bytes of a log, or of a fetch answer, as a consumer at `fetch_offset` sees them.
+    """Decode a log segment or the records of a Fetch response as a consumer would.
 
-    With `READ_COMMITTED` nothing at `last_stable_offset` (the high watermark, when not given) or above is seen, and
-    nothing of `aborted_transactions`: pairs of producer id and first offset, as Fetch answers them. Never raises for
-    what the bytes are: damage is in the answer, with the records before it.
+    Args:
+        log_bytes: Record batches; the last may be truncated.
+        fetch_offset: Records below this offset are skipped.
+        high_watermark: Records at or above this offset are not returned.
+        last_stable_offset: The limit under `READ_COMMITTED`; the high watermark by default.
+        isolation_level: `READ_COMMITTED` hides unstable and aborted records.
+        aborted_transactions: Pairs of producer id and first offset, as in a Fetch response.
+
+    Returns:
+        The visible records and the next offsets. Corrupt data never raises: it is reported in `problem`.
     """
     limit = high_watermark
     aborted: Aborted | None = None

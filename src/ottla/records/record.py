@@ -1,7 +1,7 @@
-"""Single records within a v2 batch's inflated payload: look at all, or make objects of them.
+"""Validate, decode and encode the records in a v2 batch's decompressed payload.
 
-`walk_records` is what a produced batch costs: one pass that builds nothing and finds out all that the validator asks.
-`decode_records` is what a consumer costs: one object per record. Both are strict about a record's structure and
+`walk_records` is the broker's hot path: one pass that summarizes a batch for validation without creating objects.
+`decode_records` is the consumer's: one object per record. Both are strict about a record's structure and
 indifferent to the meaning of offset deltas and attributes, as Kafka is.
 
 A record: varint length of the rest, 1 byte attributes (unused), varlong timestamp delta, varint offset delta, varint
@@ -21,7 +21,7 @@ from ottla.model import NO_SEQUENCE, NO_TIMESTAMP_MS
 from ottla.records.varint import VarintError, read_varint, read_varlong, varint_size, write_varint
 
 Headers = tuple[tuple[str, bytes | None], ...]
-"""Header keys may repeat; their order is kept."""
+"""Header keys may repeat; their order is preserved."""
 
 MIN_TIMESTAMP: Final = -(1 << 63)
 MAX_TIMESTAMP: Final = (1 << 63) - 1
@@ -74,20 +74,20 @@ class Record:
 
 
 def add_timestamps(base: i64, delta: i64) -> i64:
-    """Add as Java does: past the end of 64 bits it goes on at the other end."""
+    """Add with 64-bit wraparound, as Java does."""
     if -_SAFE_DELTA < delta < _SAFE_DELTA and -_SAFE_DELTA < base < _SAFE_DELTA:
         return base + delta
     total = int(base) + int(delta)
     return ((total + (1 << 63)) & ((1 << 64) - 1)) - (1 << 63)
 
 
-def _refuse(index: i64, why: str) -> NoReturn:
+def _reject(index: i64, why: str) -> NoReturn:
     raise InvalidRecord(f"record {index} of the batch {why}")
 
 
 @final
 class RecordWalk:
-    """What one pass over the records of a batch found out. Timestamps are ms since the epoch."""
+    """A summary of a batch's records. Timestamps are ms since the epoch."""
 
     __slots__ = (
         "first_offset_delta",
@@ -119,7 +119,7 @@ class RecordWalk:
 
 
 def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 = 0) -> RecordWalk:
-    """Check the structure of exactly `count` records that fill `payload` from `position` on, and make no objects.
+    """Validate that exactly `count` records fill `payload` from `position`, without creating objects.
 
     Raises `InvalidRecord`.
     """
@@ -137,7 +137,7 @@ def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 
             size, position = read_varint(payload, position)
             record_end: i64 = position + size
             if size < 0 or record_end > end:
-                _refuse(index, f"has a length of {size}, with {end - position} bytes left")
+                _reject(index, f"has the invalid length {size}, with {end - position} bytes left")
             timestamp_delta, position = read_varlong(payload, position + 1)
             offset_delta, position = read_varint(payload, position)
             field_size, position = read_varint(payload, position)
@@ -152,7 +152,7 @@ def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 
             if header_count != 0:
                 position = _skip_headers(payload, position, header_count, index)
             if position != record_end:
-                _refuse(index, f"does not end where its length says, but {position - record_end} bytes further")
+                _reject(index, f"differs from its declared length by {position - record_end} bytes")
             timestamp = add_timestamps(base_timestamp, timestamp_delta)
             if index == 0:
                 first_offset_delta = offset_delta
@@ -167,11 +167,11 @@ def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 
                 largest = size
             index += 1
     except IndexError:
-        _refuse(index, "is cut short")
+        _reject(index, "is truncated")
     except VarintError as error:
-        _refuse(index, f"has {error}")
+        _reject(index, f"has {error}")
     if position != end:
-        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch announces")
+        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch declares")
     if count <= 0:
         max_timestamp = min_timestamp = NO_TIMESTAMP_MS
     return RecordWalk(max_timestamp, max_offset_delta, min_timestamp, keyless, misplaced, largest, first_offset_delta)
@@ -179,12 +179,12 @@ def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 
 
 def _skip_headers(payload: bytes, position: i64, header_count: i64, index: i64) -> i64:
     if header_count < 0:
-        _refuse(index, f"has {header_count} headers")
+        _reject(index, f"has {header_count} headers")
     done: i64 = 0
     while done < header_count:
         key_size, position = read_varint(payload, position)
         if key_size < 0:
-            _refuse(index, "has a header without a key")
+            _reject(index, "has a header without a key")
         value_size, position = read_varint(payload, position + key_size)
         if value_size > 0:
             position += value_size
@@ -202,11 +202,10 @@ def decode_records(
     has_one_time: bool = False,
     is_strict: bool = False,
 ) -> list[Record]:
-    """Make an object of each of the `count` records in `payload`.
+    """Decode the `count` records in `payload`. Raises `InvalidRecord`.
 
-    With `has_one_time` every record has the base timestamp: the maximum of a batch marked LogAppendTime, whatever that
-    is, since a header can hold any number. Kafka's broker takes any negative length for null; `is_strict` refuses all
-    but -1, as consumers do. Raises `InvalidRecord`.
+    With `has_one_time` (LogAppendTime), every record gets the base timestamp, whatever its value. Kafka's broker reads
+    any negative length as null; `is_strict` accepts only -1, as consumers do.
     """
     end: i64 = len(payload)
     position: i64 = 0
@@ -217,7 +216,7 @@ def decode_records(
             size, position = read_varint(payload, position)
             record_end: i64 = position + size
             if size < 0 or record_end > end:
-                _refuse(index, f"has a length of {size}, with {end - position} bytes left")
+                _reject(index, f"has the invalid length {size}, with {end - position} bytes left")
             timestamp_delta, position = read_varlong(payload, position + 1)
             offset_delta, position = read_varint(payload, position)
             key: bytes | None = None
@@ -228,40 +227,40 @@ def decode_records(
                 key = payload[position : position + field_size]
                 position += field_size
             elif is_strict and field_size != -1:
-                _refuse(index, f"has a key of {field_size} bytes")
+                _reject(index, f"has a key of {field_size} bytes")
             field_size, position = read_varint(payload, position)
             if field_size >= 0:
                 value = payload[position : position + field_size]
                 position += field_size
             elif is_strict and field_size != -1:
-                _refuse(index, f"has a value of {field_size} bytes")
+                _reject(index, f"has a value of {field_size} bytes")
             header_count, position = read_varint(payload, position)
             if header_count != 0:
                 headers, position = _decode_headers(payload, position, header_count, index)
             if position != record_end:
-                _refuse(index, f"does not end where its length says, but {position - record_end} bytes further")
+                _reject(index, f"differs from its declared length by {position - record_end} bytes")
             timestamp = base_timestamp if has_one_time else add_timestamps(base_timestamp, timestamp_delta)
             sequence = NO_SEQUENCE if base_sequence < 0 else add_sequence(base_sequence, offset_delta)
             records.append(Record(base_offset + offset_delta, timestamp, key, value, headers, sequence))
             index += 1
     except IndexError:
-        _refuse(index, "is cut short")
+        _reject(index, "is truncated")
     except VarintError as error:
-        _refuse(index, f"has {error}")
+        _reject(index, f"has {error}")
     if position != end:
-        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch announces")
+        raise InvalidRecord(f"{end - position} bytes are left after the {count} records that the batch declares")
     return records
 
 
 def _decode_headers(payload: bytes, position: i64, header_count: i64, index: i64) -> tuple[Headers, i64]:
     if header_count < 0:
-        _refuse(index, f"has {header_count} headers")
+        _reject(index, f"has {header_count} headers")
     headers: list[tuple[str, bytes | None]] = []
     done: i64 = 0
     while done < header_count:
         size, position = read_varint(payload, position)
         if size < 0:
-            _refuse(index, "has a header without a key")
+            _reject(index, "has a header without a key")
         key = payload[position : position + size].decode("utf-8", "replace")
         value: bytes | None = None
         size, position = read_varint(payload, position + size)
@@ -274,7 +273,7 @@ def _decode_headers(payload: bytes, position: i64, header_count: i64, index: i64
 
 
 def add_sequence(base_sequence: i64, increment: i64) -> i64:
-    """Add to a producer's sequence number, which goes on at 0 after 2^31 - 1 (KIP-98)."""
+    """Add to a producer's sequence number, which wraps to 0 after 2^31 - 1 (KIP-98)."""
     total: i64 = base_sequence + increment
     return total if total < 1 << 31 else total - (1 << 31)
 

@@ -1,7 +1,6 @@
-"""What a topic asks of produced records, and which of a batch's records break it.
+"""A topic's rules for produced records: keys on compacted topics, and timestamp bounds.
 
-The rules for single records: a key on a compacted topic, and a timestamp within the topic's limits. `validation` comes
-here only when its walk has seen that some record could break one.
+`validation` checks individual records only if the batch summary shows a possible violation.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ from ottla.records.record import Record
 _SHOWN_RECORD_ERRORS: Final = 3
 
 INFLATED_TIMES: Final = 64
-"""How many times the largest batch a batch may inflate to: more than producers make, and a bomb is over in a moment."""
+"""The decompression limit as a multiple of the maximum batch size: above real ratios, yet quick to reach."""
 LEAST_INFLATED_BYTES: Final = 64 * 1024 * 1024
-"""What a batch may inflate to on any topic: twice what a producer buffers by default."""
+"""The lowest decompression limit: twice a producer's default buffer."""
 
 
 def max_inflated_bytes(max_message_bytes: int) -> int:
-    """What a batch may inflate to on a topic that takes batches of `max_message_bytes`."""
+    """Return the limit on a batch's decompressed size, given the topic's `max.message.bytes`."""
     return min(MAX_INFLATED_BYTES, max(LEAST_INFLATED_BYTES, INFLATED_TIMES * max_message_bytes))
 
 
 @final
 class ProduceRules:
-    """What one topic asks of produced batches. Built once for a `LogConfig`, not for a request.
+    """A topic's rules for produced batches. Built once per `LogConfig`.
 
     `codec` None keeps what the producer chose; `max_record_bytes` bounds single records of compressed batches
     (`max.decompressed.message.bytes`), `max_inflated_bytes` a whole batch.
@@ -97,25 +96,25 @@ class ProduceRules:
 def check_each_record(
     records: Sequence[Record], rules: ProduceRules, now_ms: int, *, is_marked_append_time: bool
 ) -> None:
-    """Raise `RecordValidationFailed` with all records that break a rule; nothing when none does.
+    """Raise `RecordValidationFailed`, listing every record that violates a rule, if there is any.
 
-    `is_marked_append_time` tells that the producer set the batch's bit for LogAppendTime, which is not its to set.
+    `is_marked_append_time` means that the producer set the LogAppendTime bit, which only a broker may set.
     """
     record_errors: list[tuple[int, str | None]] = []
     is_any_timestamp = False
     for index, record in enumerate(records):
         if rules.is_compacted and record.key is None:
-            record_errors.append((index, "a record without a key cannot be kept by a compacted topic"))
+            record_errors.append((index, "a compacted topic does not accept a record without a key"))
             continue
-        complaint = _timestamp_complaint(int(record.timestamp), is_marked_append_time, rules, now_ms)
+        complaint = _timestamp_error(int(record.timestamp), is_marked_append_time, rules, now_ms)
         if complaint is not None:
             record_errors.append((index, complaint))
             is_any_timestamp = True
     if record_errors:
-        _refuse_records(record_errors, is_any_timestamp)
+        _reject_records(record_errors, is_any_timestamp)
 
 
-def _timestamp_complaint(timestamp: int, is_marked_append_time: bool, rules: ProduceRules, now_ms: int) -> str | None:
+def _timestamp_error(timestamp: int, is_marked_append_time: bool, rules: ProduceRules, now_ms: int) -> str | None:
     if not rules.is_append_time and timestamp != NO_TIMESTAMP_MS:
         if _java_difference(timestamp, now_ms) > rules.after_max_ms:
             return f"timestamp {timestamp} is more than {rules.after_max_ms} ms after {now_ms}"
@@ -126,12 +125,12 @@ def _timestamp_complaint(timestamp: int, is_marked_append_time: bool, rules: Pro
 
 
 def _java_difference(left: int, right: int) -> int:
-    """Subtract within 64 bits as Java does; absurd timestamps get Kafka's answers that way."""
+    """Subtract with Java's 64-bit wraparound, so that extreme timestamps get the same result as in Kafka."""
     return ((left - right + (1 << 63)) & ((1 << 64) - 1)) - (1 << 63)
 
 
-def _refuse_records(record_errors: list[tuple[int, str | None]], is_any_timestamp: bool) -> NoReturn:
+def _reject_records(record_errors: list[tuple[int, str | None]], is_any_timestamp: bool) -> NoReturn:
     shown = "; ".join(f"record {index}: {text}" for index, text in record_errors[:_SHOWN_RECORD_ERRORS])
-    message = f"{len(record_errors)} records are refused: {shown}"
+    message = f"{len(record_errors)} records were rejected: {shown}"
     error: KafkaError = InvalidTimestamp(message) if is_any_timestamp else InvalidRecord(message)
     raise RecordValidationFailed(error, record_errors)

@@ -1,16 +1,15 @@
-"""What a produced batch must be before it may enter a log, and what the log changes in it.
+"""Validate a produced batch and prepare it for the log.
 
-The rules are Kafka's, in Kafka's order, so that the first rule that fails gives the answer that Kafka gives:
+The checks run in Kafka's order, so that the first failure gives Kafka's error:
 
-1. the request's: exactly one batch, of magic 2 (`check_request`; junk that cannot be a second batch is cut off);
-2. the log's: base offset 0, size, checksum;
-3. the validator's: offsets and count agree, no control batch from a client, a sequence with a producer id;
-4. the records': structure, keys on a compacted topic, timestamps, sizes.
+1. Request: exactly one batch of magic 2. Trailing bytes that cannot be a second batch are dropped.
+2. Log: base offset 0, size and checksum.
+3. Header: offsets match the count, clients send no control batch, a producer id has a sequence.
+4. Records: structure, keys on a compacted topic, timestamps and sizes.
 
-A batch that keeps its codec is walked once, without building records, and changed in place; one that changes its codec
-is decoded and built again. What depends on the log (sequences, epochs, transactions, segment size) is storage's. Where
-Kafka fails without an error of its own, or keeps what no consumer can read, the answer here is `InvalidRecord` or
-`UnsupportedCompressionType`; `docs/differences.md` lists these.
+A batch that keeps its codec is scanned once and modified in place; otherwise it is decoded and rebuilt. Storage checks
+sequences, epochs, transactions and the segment size. Where Kafka has no specific error or stores unreadable data, this
+raises `InvalidRecord` or `UnsupportedCompressionType` (`docs/differences.md`).
 """
 
 from __future__ import annotations
@@ -72,11 +71,11 @@ _TIMESTAMP: Final = struct.Struct(">q")
 
 @final
 class ValidatedBatch:
-    """A batch that may be appended, and what a log needs to know of it.
+    """A valid batch and the metadata needed to append it.
 
-    `buffer` is exactly one writable batch: the memory that came in, or a new one where the records were packed again
-    (`is_rebuilt`). Its base offset and leader epoch are still to be stamped. `log_append_time_ms` is -1 where records
-    keep their own times; `max_timestamp_offset_delta` belongs to the first record with the largest timestamp.
+    `buffer` is one writable batch: the request's memory, or new memory if `is_rebuilt`. The base offset and leader
+    epoch are not yet stamped. `log_append_time_ms` is -1 under CreateTime. `max_timestamp_offset_delta` belongs to the
+    first record with the largest timestamp.
     """
 
     __slots__ = (
@@ -120,9 +119,9 @@ class ValidatedBatch:
 
 
 def has_transactional_batch(records: bytes | bytearray | memoryview) -> bool:
-    """Return whether the first batch of a partition's records is transactional; the first thing a broker asks.
+    """Return whether a partition's first batch is transactional.
 
-    Raises `CorruptMessage` where no batch can start, which fails the whole request, not the partition alone.
+    Raises `CorruptMessage` for an invalid length or magic, which fails the entire request.
     """
     front = bytes(records[: ATTRIBUTES_AT + 2])
     if size_from_front(front, len(records)) < 0 or front[MAGIC_AT] != CURRENT_MAGIC:
@@ -140,10 +139,10 @@ def check_request(view: memoryview, is_zstd_allowed: bool) -> i64:
 
 
 def _check_one_batch(view: memoryview, front: bytes, is_zstd_allowed: bool) -> i64:
-    """`check_request`, for whoever has the first bytes copied out already."""
+    """Like `check_request`, given a copy of the first bytes."""
     size = size_from_front(front, len(view))
     if size < 0:
-        raise InvalidRecord("the request has no whole record batch for the partition")
+        raise InvalidRecord("the request has no complete record batch for the partition")
     if front[MAGIC_AT] != CURRENT_MAGIC:
         raise InvalidRecord("the request has records of an older format than record batches (magic 2)")
     if not is_zstd_allowed and front[ATTRIBUTES_AT + 1] & CODEC_BITS == _ZSTD:
@@ -153,8 +152,8 @@ def _check_one_batch(view: memoryview, front: bytes, is_zstd_allowed: bool) -> i
     return size
 
 
-def _check_own_set(view: memoryview) -> i64:
-    """Return the size of the one batch that a coordinator appends; all that stands there has to be whole."""
+def _check_coordinator_batch(view: memoryview) -> i64:
+    """Return the size of a coordinator's single batch, which must be intact."""
     batches = list(split_any(view))
     if not all(batch.is_crc_valid() for batch in batches):
         raise CorruptMessage("a record batch fails its checksum")
@@ -171,23 +170,23 @@ def validate_produced(
     origin: AppendOrigin = AppendOrigin.CLIENT,
     is_zstd_allowed: bool = True,
 ) -> ValidatedBatch:
-    """Check the records that a leader is to append and make them what the log will keep, all but offset and epoch.
+    """Validate a batch for the leader's log and finalize all fields but the base offset and leader epoch.
 
-    `records` is writable and is changed in place. `origin` is CLIENT or COORDINATOR. Raises `CorruptMessage`,
-    `MessageTooLarge`, `InvalidRecord`, `UnsupportedCompressionType`, or `RecordValidationFailed` with the code of
-    `InvalidRecord` or `InvalidTimestamp` where single records are to blame.
+    `records` is modified in place. `origin` is CLIENT or COORDINATOR. Raises `CorruptMessage`, `MessageTooLarge`,
+    `InvalidRecord` or `UnsupportedCompressionType`; for individual records, `RecordValidationFailed` with the code of
+    `InvalidRecord` or `InvalidTimestamp`.
     """
     view = records if isinstance(records, memoryview) else memoryview(records)
     is_client = origin is _CLIENT
     batch = _copy_out(view, rules)
-    size = _check_one_batch(view, batch, is_zstd_allowed) if is_client else _check_own_set(view)
+    size = _check_one_batch(view, batch, is_zstd_allowed) if is_client else _check_coordinator_batch(view)
     if size != len(view):
         view = view[:size]
         batch = _copy_out(view, rules)
     if size < HEADER_BYTES:
-        raise CorruptMessage(f"a record batch has at least {HEADER_BYTES} bytes, this one {size}")
+        raise CorruptMessage(f"record batch of {size} bytes is shorter than its header ({HEADER_BYTES})")
     if is_client and read_i64_be(batch, BASE_OFFSET_AT) != 0:
-        raise InvalidRecord(f"a produced batch has base offset 0, this one {read_i64_be(batch, BASE_OFFSET_AT)}")
+        raise InvalidRecord(f"a produced batch must have base offset 0, not {read_i64_be(batch, BASE_OFFSET_AT)}")
     _check_size(size, rules)
     if crc32c(view[ATTRIBUTES_AT:]) != i64(read_i32_be(batch, CRC_AT)) & 0xFFFFFFFF:
         raise CorruptMessage("a record batch fails its checksum")
@@ -196,20 +195,20 @@ def validate_produced(
 
 
 def _copy_out(view: memoryview, rules: ProduceRules) -> bytes:
-    """Return the batch as bytes, which are faster to look at; only its header when it is too large to be taken."""
+    """Copy the batch to `bytes`, which is faster to index; only the header if the batch is oversized."""
     return bytes(view) if len(view) <= rules.max_message_bytes else bytes(view[:HEADER_BYTES])
 
 
 def _check_size(size: i64, rules: ProduceRules) -> None:
     if size > rules.max_message_bytes:
-        raise MessageTooLarge(f"the batch has {size} bytes, the topic takes at most {rules.max_message_bytes}")
+        raise MessageTooLarge(f"the batch has {size} bytes, but max.message.bytes is {rules.max_message_bytes}")
 
 
 def _check_header(view: memoryview, header: bytes, is_client: bool) -> None:
-    """Check that a header makes sense in itself, beyond its checksum."""
+    """Check that the header fields are consistent."""
     count = i64(read_i32_be(header, RECORD_COUNT_AT))
     if count < 0:
-        raise InvalidRecord(f"a record batch cannot have {count} records")
+        raise InvalidRecord(f"invalid record count {count} (expected at least 1)")
     if not is_client:
         marker_of(RecordBatch(view))
         return
@@ -227,7 +226,7 @@ def _validate_records(view: memoryview, batch: bytes, rules: ProduceRules, now_m
     source: i64 = attributes & CODEC_BITS
     target: i64 = source if rules.codec is None else int(rules.codec)
     if source == _NONE and attributes & CONTROL_BIT:
-        target = _NONE  # markers stay readable for all that look for them
+        target = _NONE  # control batches are never compressed
     payload, records_at = batch, i64(RECORDS_AT)
     if source != _NONE:
         payload, records_at = inflate(Codec.of(source), view[RECORDS_AT:], rules.max_inflated_bytes), 0
@@ -235,11 +234,11 @@ def _validate_records(view: memoryview, batch: bytes, rules: ProduceRules, now_m
     walk = walk_records(payload, count, read_i64_be(batch, BASE_TIMESTAMP_AT), records_at)
     if source != _NONE and walk.largest_bytes > rules.max_record_bytes:
         raise InvalidRecord(
-            f"a record of {walk.largest_bytes} bytes is in the batch, the topic takes at most {rules.max_record_bytes}"
+            f"a record of {walk.largest_bytes} bytes exceeds the topic's limit of {rules.max_record_bytes}"
         )
     if attributes & TIMESTAMP_TYPE_BIT:
         _spread_append_time(walk, batch)
-    if _has_doubtful_records(walk, attributes, rules, now_ms):
+    if _may_violate_rules(walk, attributes, rules, now_ms):
         is_marked: bool = attributes & TIMESTAMP_TYPE_BIT != 0
         check_each_record(_decode(payload[records_at:], batch), rules, int(now_ms), is_marked_append_time=is_marked)
     if source != target:
@@ -256,13 +255,13 @@ def _spread_append_time(walk: RecordWalk, header: bytes) -> None:
     walk.min_timestamp = append_time
 
 
-def _has_doubtful_records(walk: RecordWalk, attributes: i64, rules: ProduceRules, now_ms: i64) -> bool:
-    """Return whether any record could break a rule of keys or times, so that each has to be looked at."""
+def _may_violate_rules(walk: RecordWalk, attributes: i64, rules: ProduceRules, now_ms: i64) -> bool:
+    """Return whether the records must be checked individually for key or timestamp violations."""
     if rules.is_compacted and walk.keyless_count:
         return True
     if rules.is_append_time:
         return attributes & TIMESTAMP_TYPE_BIT != 0
-    if walk.min_timestamp < 0:  # none, or so far off that differences leave 64 bits
+    if walk.min_timestamp < 0:  # absent, or so extreme that differences overflow
         return True
     return walk.max_timestamp - now_ms > rules.after_max_ms or now_ms - walk.min_timestamp > rules.before_max_ms
 
@@ -281,9 +280,9 @@ def _decode(payload: bytes, header: bytes) -> list[Record]:
 def _finish_in_place(
     view: memoryview, header: bytes, walk: RecordWalk, rules: ProduceRules, now_ms: i64
 ) -> ValidatedBatch:
-    """Set the header's timestamp type and maximum to what the topic and the records say.
+    """Set the timestamp type from the topic and the maximum timestamp from the records.
 
-    Only where they differ is the header written, and the checksum with it; that also clears reserved attribute bits.
+    The header and checksum are rewritten only on a change, which also clears reserved attribute bits.
     """
     max_timestamp: i64 = now_ms if rules.is_append_time else walk.max_timestamp
     if max_timestamp < NO_TIMESTAMP_MS:
@@ -309,20 +308,20 @@ def _finish_in_place(
 
 
 def _check_producer(header: bytes) -> None:
-    """Refuse what no builder of batches can make: Kafka's own gives up there without an error code."""
+    """Reject inconsistent producer fields, on which Kafka's batch builder fails without an error code."""
     attributes = i64(read_i16_be(header, ATTRIBUTES_AT))
     if read_i64_be(header, PRODUCER_ID_AT) == NO_PRODUCER_ID:
         if attributes & TRANSACTIONAL_BIT:
-            raise InvalidRecord("a transactional batch without a producer id")
+            raise InvalidRecord("a transactional batch needs a producer id")
         return
     if read_i16_be(header, PRODUCER_EPOCH_AT) == NO_PRODUCER_EPOCH:
-        raise InvalidRecord("a batch with a producer id and no producer epoch")
+        raise InvalidRecord("a batch with a producer id needs a producer epoch")
     if read_i32_be(header, BASE_SEQUENCE_AT) < 0 and not attributes & CONTROL_BIT:
-        raise InvalidRecord("a batch with a producer id and no sequence number")
+        raise InvalidRecord("a batch with a producer id needs a sequence number")
 
 
 def _rebuild(payload: bytes, header: bytes, codec: Codec, rules: ProduceRules, now_ms: i64) -> ValidatedBatch:
-    """Pack the records with the topic's codec, at offsets that count up from 0."""
+    """Re-encode the records with the topic's codec and consecutive offsets from 0."""
     _check_producer(header)
     attributes = i64(read_i16_be(header, ATTRIBUTES_AT))
     builder = BatchBuilder(
@@ -339,7 +338,7 @@ def _rebuild(payload: bytes, header: bytes, codec: Codec, rules: ProduceRules, n
     max_offset_delta: i64 = 0
     for record in _decode(payload, header):
         if record.timestamp < NO_TIMESTAMP_MS:
-            raise InvalidRecord(f"a record has the timestamp {record.timestamp}")
+            raise InvalidRecord(f"invalid record timestamp {record.timestamp}")
         offset_delta = builder.append(record.timestamp, record.key, record.value, record.headers)
         if record.timestamp > max_timestamp:
             max_timestamp = record.timestamp

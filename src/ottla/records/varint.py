@@ -1,11 +1,10 @@
-"""Varints as Kafka writes them: zigzag, at most 5 bytes for 32 bits and 10 bytes for 64.
+"""Kafka's zigzag varints: at most 5 bytes for 32 bits and 10 bytes for 64.
 
-Readers are Kafka's: useless bytes are taken, bits above the type are dropped, a further byte is refused. They raise
-`IndexError` where the data ends too early and `VarintError` where the number has too many bytes.
+As in Kafka, readers accept non-minimal encodings and drop excess bits. They raise `IndexError` for truncated data and
+`VarintError` for too many bytes.
 
-These are the innermost steps of the room: short enough for the C compiler to lay them into its loops, with both results
-in registers; numbers of several bytes are read apart. Arithmetic never leaves 64 bits, so that the interpreted and the
-compiled build agree.
+The common cases are short enough for the C compiler to inline; longer numbers use separate functions. Arithmetic stays
+within 64 bits, so that the pure and compiled builds agree.
 """
 
 from __future__ import annotations

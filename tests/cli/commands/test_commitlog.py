@@ -103,7 +103,7 @@ def test_a_topic_in_jafkas_format_takes_a_file_once_nothing_needs_to_be_numbered
         with pytest.raises(SystemExit):
             main(["topics", "create", "j", "--config", "ottla.format=jafka", "-b", running.address])
         code, _, err = run("import", file, "j", "-b", running.address)
-        assert code == 1 and "take acks=1 or enable.idempotence=false" in err
+        assert code == 1 and "set acks=1 or enable.idempotence=false" in err
         code, _, err = run("import", file, "j", "--acks", "1", "-b", running.address)
         assert (code, err) == (0, "2 records sent to j-0\n")
 

@@ -665,7 +665,9 @@ def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin:
 
     assert isinstance(answer.message, ProduceResponse)
     rows = [row for topic in answer.message.responses for row in topic.partition_responses]
-    assert {(row.error_code, row.error_message) for row in rows} == {(2, "no record batch has magic 7")}
+    assert {(row.error_code, row.error_message) for row in rows} == {
+        (2, "invalid record batch magic 7 (expected 0 to 2)")
+    }
 
 
 def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin) -> None:
