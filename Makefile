@@ -1,14 +1,24 @@
-# Everything that a developer does, as one command each. `make` alone lists them.
-# A fresh machine needs Python 3.11 or newer; with a C compiler the hot rooms are compiled, without one they run as Python.
+# Development commands; `make` lists them. Needs Python 3.11 or newer, and a C compiler for the compiled build.
+# OTTLA_PURE=1 skips compilation and OTTLA_OPT_LEVEL=0 shortens it (see setup.py).
+
+SHELL := bash
+.SHELLFLAGS := -o pipefail -c
+# Tests start hundreds of Python processes, which would each recompile the source.
+unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+PIP := $(BIN)/python -m pip --disable-pip-version-check
+RUNTIME := $(VENV)/.runtime
 DEPENDENCIES := $(VENV)/.dependencies
-INSTALLED := $(VENV)/.installed
+# The name records the build options, so that changing one rebuilds.
+BUILT := $(VENV)/.built-$(if $(filter 1,$(OTTLA_PURE)),pure,O$(or $(OTTLA_OPT_LEVEL),2))
+INSTALLED := $(DEPENDENCIES) $(BUILT)
 WHEELS := build/wheels
-SOURCES := $(shell find src -name '*.py' -not -path '*/__pycache__/*' 2>/dev/null)
+SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
+PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
 FRANZ := .cache/interop/franz
 LESSON := .cache/interop/lesson
 KAFKAJS := .cache/interop/js/node_modules/.package-lock.json
@@ -24,47 +34,52 @@ FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 MINUTES ?= 10
 SERVE ?=
+UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve build test test-compiled test-pure interop suites fuzz lint docs bench groups gate crash soak lock clean
+.PHONY: help serve build test test-compiled test-pure test-install clients interop suites fuzz lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
-$(DEPENDENCIES): requirements-dev.lock
+$(RUNTIME): requirements.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "ottla needs Python 3.11 or newer; set PYTHON=..." >&2; exit 1; }
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@echo "ottla: installing what it is built and tested with into $(VENV), once"
-	@$(BIN)/python -m pip install -q --disable-pip-version-check --require-hashes -r requirements-dev.lock
+	@echo "ottla: installing the runtime dependencies into $(VENV)"
+	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	@$(PIP) install -q --require-hashes -r $<
 	@touch $@
 
-# --no-build-isolation: the lock file's own mypy compiles, and mypyc's cache in build/ makes the next build a short one.
-$(INSTALLED): $(DEPENDENCIES) $(SOURCES) pyproject.toml setup.py
-	@echo "ottla: building; with a C compiler that takes a minute or two the first time"
-	@mkdir -p build && rm -rf $(WHEELS) && find build -path "build/lib*" -name "*.py" -delete
-	@$(BIN)/python -m pip wheel -v --disable-pip-version-check --no-build-isolation --no-deps -w $(WHEELS) . >build/log 2>&1 || { cat build/log >&2; exit 1; }
-	@grep -o 'ottla: .*building the pure Python build.*' build/log || true
-	@$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --force-reinstall $(WHEELS)/ottla-*.whl
-	@$(BIN)/python -c 'from ottla._build import build_kind; print("ottla: the", build_kind(), "build is installed in $(VENV)")'
+$(DEPENDENCIES): requirements-dev.lock $(RUNTIME)
+	@echo "ottla: installing the development tools into $(VENV)"
+	@$(PIP) install -q --require-hashes -r $<
 	@touch $@
 
-build: $(INSTALLED) ## build the wheel and install it, so that .venv/bin/ottla works
+# An isolated build, as with `pip install`. Unchanged libraries are reused from build/.
+$(BUILT): $(RUNTIME) $(SOURCES) pyproject.toml setup.py
+	@echo "ottla: building (log: build/log); OTTLA_PURE=1 skips compilation"
+	@mkdir -p build && rm -rf $(WHEELS) $(VENV)/.built-*
+	@$(PIP) wheel -v --no-deps -w $(WHEELS) . 2>&1 | tee build/log | grep --line-buffered '^ *ottla: ' || { cat build/log >&2; exit 1; }
+	@$(PIP) install -q --no-deps --force-reinstall $(WHEELS)/ottla-*.whl
+	@echo "ottla: installed $$($(BIN)/ottla --version) in $(VENV)"
+	@touch $@
 
-serve: $(INSTALLED) ## start a broker on localhost:9092 with its data in ./ottla-data
+build: $(BUILT) ## build the wheel and install it as .venv/bin/ottla
+
+serve: $(BUILT) ## start a broker on localhost:9092 with its data in ./ottla-data
 	@$(BIN)/ottla serve $(SERVE)
 
-test: test-compiled test-pure ## run all unit tests on both builds; needs Python only
+test: $(INSTALLED) ## run the unit tests on the installed build; needs only Python
+	@$(PYTEST)
 
-test-compiled: $(INSTALLED)
-	@if $(BIN)/python -c 'import sys; from ottla._build import build_kind; sys.exit(build_kind() != "compiled")'; then \
-		echo "ottla: unit tests on the compiled build" && $(BIN)/python -m pytest -q -n $(WORKERS) --durations=10; \
-	else \
-		echo "ottla: no working C compiler, so there is no compiled build to test; only the pure build is tested"; \
-	fi
+test-compiled: $(INSTALLED) ## the same, but fail if that build is not compiled
+	@$(BIN)/ottla --version | grep 'compiled build' || { echo "ottla: the build is not compiled; see build/log" >&2; exit 1; }
+	@$(PYTEST)
 
-test-pure: $(DEPENDENCIES)
-	@echo "ottla: unit tests on the pure build"
-	@PYTHONPATH=src $(BIN)/python -m pytest -q -n $(WORKERS) --durations=10
+test-pure: $(DEPENDENCIES) ## run the unit tests on the source, without building
+	@PYTHONPATH=$(CURDIR)/src $(PYTEST)
+
+test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image, unit) and use each result; needs Python 3.14
+	@$(PYTEST) --timeout 900 tests/install
 
 $(FRANZ): $(wildcard tests/interop/clients/go/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
@@ -95,7 +110,7 @@ $(CONNECT) $(OLDEST_JAVA): .cache/interop/%/.complete: tests/interop/clients/%/p
 	@mvn -q -B -f $< dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory=$(CURDIR)/$(@D)/lib
 	@touch $@
 
-# Against the system's librdkafka where its headers are (librdkafka-dev); else npm builds the one that it brings, in minutes.
+# Links the system's librdkafka if librdkafka-dev is installed; building the bundled copy takes minutes.
 $(NODE_RDKAFKA): $(wildcard tests/interop/clients/node-rdkafka/package*.json)
 	@mkdir -p .cache/interop/node-rdkafka
 	@cp tests/interop/clients/node-rdkafka/package*.json tests/interop/clients/node-rdkafka/.npmrc .cache/interop/node-rdkafka
@@ -104,52 +119,55 @@ $(NODE_RDKAFKA): $(wildcard tests/interop/clients/node-rdkafka/package*.json)
 		npm ci --silent --no-audit --no-fund --prefix .cache/interop/node-rdkafka && touch $@
 
 $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
-	@$(BIN)/python -m pip download -q --disable-pip-version-check --no-deps --no-build-isolation --no-binary kafka-python \
+	@$(PIP) download -q --no-deps --no-build-isolation --no-binary kafka-python \
 		--require-hashes -r $< -d .cache/interop/kafka-python
 	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
 
-interop: $(INSTALLED) $(KAFKA)/complete $(FRANZ) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run other people's clients against the broker; needs the programs that README.md lists
+clients: $(KAFKA)/complete $(FRANZ) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+
+interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py
 
-suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run other clients' own test suites on the broker and on Apache Kafka, which must come out alike
+suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites on Ottla and Apache Kafka; the results must match
 	@for broker in ottla kafka; do echo "ottla: suites on $$broker" && KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=$$broker \
 		$(BIN)/python -m pytest -q --timeout 600 tests/interop/suites || exit 1; done
 
-fuzz: $(INSTALLED) ## feed damaged requests, batches and files for a minute (FUZZ_SECONDS=5 for each kind)
-	@FUZZ_SECONDS=$(FUZZ_SECONDS) $(BIN)/python -m pytest -q --timeout $$(($(FUZZ_SECONDS) + 120)) tests/fuzz
+fuzz: $(INSTALLED) ## fuzz requests, batches and files (FUZZ_SECONDS=5 per target)
+	@FUZZ_SECONDS=$(FUZZ_SECONDS) $(PYTEST) --timeout $$(($(FUZZ_SECONDS) + 120)) tests/fuzz
 
-lint: $(DEPENDENCIES) ## check style, types and who imports whom
+lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
 	PYTHONPATH=src $(BIN)/lint-imports
 
-docs: $(DEPENDENCIES) ## make docs/reference/ from the tables in the code
+docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m ottla.config.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.dialects.kafka.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.cli.reference docs/reference
 
-bench: $(INSTALLED) ## measure beside the C floor, Apache Kafka and a peer; writes docs/performance.md
+bench: $(INSTALLED) ## compare with the C baseline, Apache Kafka and a peer; writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench --write docs/performance.md
 
-groups: $(INSTALLED) ## measure consumer groups beside Apache Kafka (3 minutes); writes docs/performance.md
+groups: $(INSTALLED) ## compare consumer groups with Apache Kafka (3 minutes); writes docs/performance.md
 	$(BIN)/python -m benchmarks.groups --write docs/performance.md
 
-gate: $(INSTALLED) ## check broker CPU per request and per GB against the C floor of the same run
+gate: $(INSTALLED) ## check broker CPU per request and per GB against the C baseline of the same run
 	$(BIN)/python -m benchmarks.gate
 
-crash: $(INSTALLED) ## kill the broker under its producers for two minutes (CRASH_SECONDS=120); nothing acknowledged may be lost
+crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) ## the same for as long as one likes (MINUTES=10), then cut the power at every write, then fuzz as long
+soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='golden clients' tests
 	SECONDS=$$(($(MINUTES) * 60)) $(BIN)/python -m benchmarks.crash
 	SEEDS=$$(($(MINUTES) * 2)) $(BIN)/python -m tests.storage.crashes
 	$(MAKE) fuzz FUZZ_SECONDS=$$(($(MINUTES) * 5))
 
-lock: ## resolve pyproject.toml anew into the lock files
-	tools/lock
+lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
+	tools/lock $(if $(UPGRADE),--upgrade)
 
-clean: ## remove everything that was built; ottla-data stays
+clean: ## remove all build products; keeps ottla-data
 	rm -rf $(VENV) build dist src/*.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .cache

@@ -1,12 +1,13 @@
-"""Builds the wheel: compiled with mypyc where a C compiler works, pure Python where none does.
+"""Build the wheel: compiled with mypyc if a C compiler works, pure Python otherwise.
 
-The same typed source runs both ways. `OTTLA_PURE=1` asks for the pure build. Which build runs is told by
-`ottla --version` (`src/ottla/_build.py`). Everything else about the package stands in `pyproject.toml`.
+`OTTLA_PURE=1` selects the pure build. `OTTLA_OPT_LEVEL` (0 to 3, default 2) is the C optimization level; 0 compiles
+fastest. `ottla --version` reports which build is installed. Package metadata is in `pyproject.toml`.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -14,13 +15,14 @@ import sysconfig
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from setuptools import Extension, setup
+from setuptools.command.build import build
 from setuptools.command.build_ext import build_ext
 
 COMPILED: Final = (
-    # Globs below src/ottla. A room that is hot is one line here; files named in PURE stay interpreted.
+    # Globs below src/ottla; each must match. Package initializers are never compiled.
     "clock.py",
     "engine.py",
     "records/*.py",
@@ -66,45 +68,62 @@ COMPILED: Final = (
     "dialects/kafka/handlers/fetch.py",
     "dialects/kafka/handlers/produce.py",
 )
-PURE: Final = ("**/__init__.py",)
 
-BUILDING_COMMANDS: Final = {"build", "build_ext", "bdist_wheel", "editable_wheel", "install", "develop"}
+BUILDING_COMMANDS: Final = {"build", "build_ext", "bdist_wheel", "install"}
+"""An editable install is not compiled: extension modules would hide edits to the source."""
 PACKAGE: Final = Path("src/ottla")
 
 TYPE_CACHE: Final = Path("build/types")
-"""What mypyc would go on from. It forgets there which native attributes need a bit of their own (seen in 2.4.1), and a
-room that was compiled earlier then ends the next build; so each build begins without, and only C is kept."""
-C_FLAGS: Final = ("-fno-semantic-interposition",)
-"""Nobody replaces our functions at load time, so that calls between the files of a room can be direct."""
+"""Deleted before each build: mypyc 2.4.1 loses the bitmaps of native attributes in its cache and then fails."""
+RUNTIME: Final = Path("build/runtime")
+"""A copy of mypyc's C runtime. The original has a new path in every isolated build, which defeats ccache."""
+
+MYPY_FLAGS: Final = (
+    # An isolated build has none of the runtime dependencies. Treating them as untyped in every build generates the
+    # same C everywhere and keeps them out of build-system.requires. `make lint` does the strict check.
+    "--config-file=",
+    "--no-site-packages",
+    "--ignore-missing-imports",
+    "--follow-imports=silent",
+    f"--cache-dir={TYPE_CACHE}",
+)
+C_FLAGS: Final = (
+    "-fno-semantic-interposition",  # allows direct calls within a library
+    "-Wno-all",  # analysing generated code for warnings is slow
+    "-w",  # mypyc passes -Werror, so a new compiler's warning would fail the build
+)
 
 
-def compiled_sources() -> list[str]:
-    """Return the source files to compile, in a stable order."""
-    left_out = {path for pattern in PURE for path in PACKAGE.glob(pattern)}
-    found = {path for pattern in COMPILED for path in PACKAGE.glob(pattern)}
-    return sorted(str(path) for path in found - left_out)
+def compiled_sources(patterns: Sequence[str] = COMPILED) -> list[str]:
+    """Return the source files to compile, in a stable order. Exits if a pattern matches no module."""
+    sources: set[str] = set()
+    for pattern in patterns:
+        matches = {str(path) for path in PACKAGE.glob(pattern) if path.name != "__init__.py"}
+        if not matches:
+            sys.exit(f"ottla: {pattern!r} matches no module in {PACKAGE}; update COMPILED in setup.py")
+        sources |= matches
+    return sorted(sources)
 
 
 def libraries(sources: Sequence[str]) -> list[tuple[list[str], str | None]]:
-    """Return the sources of each room with the name of the one library that they become.
+    """Group the sources into one library per top-level package.
 
-    A library for each room: calls within it are direct, mypyc's runtime is compiled once for each, and rooms compile
-    in parallel and anew only when they changed.
+    Calls within a library are direct. Libraries compile in parallel, and again only when they have changed.
     """
-    rooms: dict[str, list[str]] = {}
+    packages: dict[str, list[str]] = {}
     for source in sources:
-        room = Path(source).relative_to(PACKAGE).parts[0].removesuffix(".py")
-        rooms.setdefault(f"ottla.{room}", []).append(source)
-    return [(files, name) for name, files in rooms.items()]
+        package = Path(source).relative_to(PACKAGE).parts[0].removesuffix(".py")
+        packages.setdefault(f"ottla.{package}", []).append(source)
+    return [(files, name) for name, files in packages.items()]
 
 
-def announce(sentence: str) -> None:
-    """Print a line that is seen above the noise of a build."""
-    print(f"ottla: {sentence}", file=sys.stderr, flush=True)
+def announce(message: str) -> None:
+    """Print a progress line; the Makefile selects these by their prefix."""
+    print(f"ottla: {message}\n", end="", file=sys.stderr, flush=True)  # one write, because threads call this
 
 
 def has_c_compiler() -> bool:
-    """Compile one line against Python's headers: the only sure way to know that a compiler is there and works."""
+    """Return whether a C compiler can compile against Python's headers."""
     command = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
     if shutil.which(command[0]) is None:
         return False
@@ -112,53 +131,100 @@ def has_c_compiler() -> bool:
         source = Path(folder) / "probe.c"
         source.write_text("#include <Python.h>\nint ottla_probe(void) { return PY_MAJOR_VERSION; }\n")
         include = sysconfig.get_path("include")
-        tried = subprocess.run(
+        probe = subprocess.run(
             [*command, f"-I{include}", "-c", str(source), "-o", str(source.with_suffix(".o"))],
             capture_output=True,
             check=False,
         )
-    return tried.returncode == 0
+    return probe.returncode == 0
+
+
+def optimization_level() -> str:
+    """Return the C optimization level. Exits if `OTTLA_OPT_LEVEL` is invalid."""
+    level = os.environ.get("OTTLA_OPT_LEVEL") or "2"
+    if level not in ("0", "1", "2", "3"):
+        sys.exit(f"ottla: OTTLA_OPT_LEVEL is {level!r}; expected 0, 1, 2 or 3")
+    return level
+
+
+def unoptimized_import_flags(source: Path) -> list[str]:
+    """Return compiler flags that leave the module bodies in a generated C file unoptimized.
+
+    They run once, at import, but are a third of the code and its largest functions, which are the slowest to optimize.
+    """
+    bodies = re.findall(rb"^(char CPyDef_\w+__top_level__\(void\)) \{", source.read_bytes(), re.MULTILINE)
+    if not bodies:
+        return []
+    header = source.with_suffix(".imports.h")
+    # GCC knows the first attribute and Clang the second.
+    header.write_bytes(b"".join(b'__attribute__((optimize("O0"), optnone)) %s;\n' % body for body in bodies))
+    return ["-include", str(header)]
 
 
 def extensions() -> list[Extension]:
-    """Return what is to be compiled: nothing where pure was asked for, or where there is no compiler."""
+    """Generate C and return the extensions to compile; none for the pure build."""
     if not BUILDING_COMMANDS.intersection(sys.argv):
         return []
-    if os.environ.get("OTTLA_PURE") == "1":
-        announce("OTTLA_PURE=1: building the pure Python build")
-        return []
     sources = compiled_sources()
-    if not sources:
+    if os.environ.get("OTTLA_PURE") == "1":
+        announce("OTTLA_PURE=1: using the pure Python build")
         return []
     if not has_c_compiler():
-        announce("no working C compiler with Python's headers was found: building the pure Python build (slower)")
+        announce("found no working C compiler with Python's headers: using the slower pure Python build")
         return []
-    from mypyc.build import mypycify
+    from mypyc.build import include_dir, mypycify
 
-    announce(f"compiling {len(sources)} modules with mypyc")
+    announce(f"translating {len(sources)} modules to C")
     shutil.rmtree(TYPE_CACHE, ignore_errors=True)
-    arguments = [f"--cache-dir={TYPE_CACHE}", *sources]
-    made: Sequence[Any] = mypycify(arguments, opt_level="2", debug_level="0", separate=libraries(sources))
-    for extension in made:
-        extension.extra_compile_args += C_FLAGS
-    return list(made)
+    shutil.copytree(include_dir(), RUNTIME, dirs_exist_ok=True, copy_function=shutil.copyfile)
+    modules: list[Extension] = mypycify(
+        [*MYPY_FLAGS, *sources], opt_level=optimization_level(), debug_level="0", separate=libraries(sources)
+    )
+    for module in modules:
+        module.include_dirs = [path.replace(include_dir(), str(RUNTIME)) for path in module.include_dirs]
+        import_flags = unoptimized_import_flags(Path(module.sources[0]))
+        module.extra_compile_args = [*module.extra_compile_args, *C_FLAGS, *import_flags]
+    # Largest first, so that all cores stay busy until the end.
+    return sorted(modules, key=lambda module: -os.path.getsize(module.sources[0]))
+
+
+class BuildWithoutLeftovers(build):
+    """Keep modules of an earlier build out of the wheel. Only extensions that are still wanted are reused."""
+
+    def finalize_options(self) -> None:
+        self.build_base = f"build/O{optimization_level()}"
+        super().finalize_options()
+
+    def run(self) -> None:
+        reusable = {Path(path) for path in self.get_finalized_command("build_ext").get_outputs()}
+        for path in list(Path(self.build_lib).rglob("*")):
+            if path.is_file() and path not in reusable:
+                path.unlink()
+        super().run()
 
 
 class BuildExtensionsOrNone(build_ext):
-    """Compiles all extensions or none: a half compiled set would not import."""
+    """Compile all extensions or none: a partly compiled package would not import."""
 
     def finalize_options(self) -> None:
         super().finalize_options()
         self.parallel = self.parallel or min(4, os.cpu_count() or 1)
 
+    def build_extension(self, extension: Extension) -> None:
+        names = [module.name for module in self.extensions if module.name.endswith("__mypyc")]
+        if extension.name in names:
+            number = names.index(extension.name) + 1
+            announce(f"compiling {extension.name.removesuffix('__mypyc')} ({number} of {len(names)})")
+        super().build_extension(extension)
+
     def run(self) -> None:
         try:
             super().run()
-        except Exception as error:  # whatever a compiler or linker can do wrong, the pure build still works
-            announce(f"compiling failed ({error}): building the pure Python build (slower)")
+        except Exception as error:  # the pure build works after any compiler or linker failure
+            announce(f"compilation failed ({error}): using the slower pure Python build")
             for built in self.get_outputs():
                 Path(built).unlink(missing_ok=True)
             self.extensions = []
 
 
-setup(ext_modules=extensions(), cmdclass={"build_ext": BuildExtensionsOrNone})
+setup(ext_modules=extensions(), cmdclass={"build": BuildWithoutLeftovers, "build_ext": BuildExtensionsOrNone})

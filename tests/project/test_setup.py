@@ -13,12 +13,24 @@ HARMLESS = {"len", "max", "min", "set"}
 """Functions that may be called twice."""
 
 
-def compiled_files(monkeypatch: pytest.MonkeyPatch) -> list[Path]:
-    """Return what `setup.py` has compiled, without building anything."""
+@pytest.fixture
+def setup(monkeypatch):
+    """The names of `setup.py`, without building anything."""
     monkeypatch.chdir(ROOT)
     monkeypatch.setenv("OTTLA_PURE", "1")
     monkeypatch.setattr("setuptools.setup", lambda **_: None)
-    return [ROOT / source for source in runpy.run_path("setup.py")["compiled_sources"]()]
+    return runpy.run_path("setup.py")
+
+
+def test_a_stale_pattern_fails_the_build(setup):
+    with pytest.raises(SystemExit, match=r"'storage/moved\.py' matches no module"):
+        setup["compiled_sources"]([*setup["COMPILED"], "storage/moved.py"])
+
+
+def test_an_invalid_optimization_level_fails_the_build(setup, monkeypatch):
+    monkeypatch.setenv("OTTLA_OPT_LEVEL", "fast")
+    with pytest.raises(SystemExit, match="expected 0, 1, 2 or 3"):
+        setup["optimization_level"]()
 
 
 def calls_in_slices(tree: ast.AST) -> list[str]:
@@ -39,9 +51,9 @@ def calls_in_slices(tree: ast.AST) -> list[str]:
     ]
 
 
-def test_no_bound_of_a_slice_does_anything_in_what_is_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_bound_of_a_slice_does_anything_in_what_is_compiled(setup):
     """mypyc (seen in 2.4.1) runs them twice: a short write was followed by its rest, twice."""
-    files = compiled_files(monkeypatch)
+    files = [ROOT / source for source in setup["compiled_sources"]()]
     assert len(files) > 60
     found = {str(file.relative_to(ROOT)): calls_in_slices(ast.parse(file.read_text())) for file in files}
     assert {file: calls for file, calls in found.items() if calls} == {}

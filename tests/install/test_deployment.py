@@ -8,45 +8,32 @@ temporary one. `systemctl` is played by this test, which does with the unit's li
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from configparser import RawConfigParser
-from contextlib import contextmanager
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Final
 
 import pytest
+from confluent_kafka.admin import AdminClient
 
+from tests.install.shell import SECONDS, environment, serving, shell
 from tests.support.pages import ROOT, left_to
 
-MOVED: Final = re.compile(r"(?<![\w./-])/(?=(?:opt/ottla|etc/(?:ottla|systemd)|var/lib/ottla|wheels|source)\b)")
-SECONDS: Final = 120.0
-NAME: Final = "tests/interop/test_installation.py::"
+MOVED: Final = re.compile(
+    r"(?<![\w./-])/(?=(?:(?:opt|var/lib)/(?:ottla|kafka)|etc/(?:ottla|systemd)|dev/shm|wheels|source)\b)"
+)
+NAME: Final = "tests/install/test_deployment.py::"
 
 
 def moved(text: str, root: Path) -> str:
     """Return a command line that has `root` before what is root's."""
     return MOVED.sub(f"{root}/", text)
-
-
-def shell(script: str, directory: Path, environment: Mapping[str, str]) -> None:
-    done = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", script],
-        cwd=directory,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=SECONDS,
-        check=False,
-    )
-    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
 
 
 def played(directory: Path, *names: str) -> Path:
@@ -57,27 +44,6 @@ def played(directory: Path, *names: str) -> Path:
         stand_in.write_text(f'#!/bin/sh\necho "{name} $*" >> {directory}/asked\n')
         stand_in.chmod(0o755)
     return directory
-
-
-def environment(*first: Path) -> dict[str, str]:
-    """An environment with some directories before the others, and without this project's own Python path."""
-    known = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "VIRTUAL_ENV")}
-    return {**known, "PATH": os.pathsep.join([*map(str, first), os.environ["PATH"]])}
-
-
-@contextmanager
-def serving(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[str]:
-    """Run a broker until the end of the block, then stop it as systemd and container daemons do. Yields its address."""
-    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
-        try:
-            assert process.stdout is not None
-            line = process.stdout.readline()
-            assert line.startswith("ottla ready on "), process.stderr.read() if process.stderr else ""
-            yield line.removeprefix("ottla ready on ").strip()
-            process.send_signal(signal.SIGTERM)
-            assert process.wait(20) == 0
-        finally:
-            process.kill()
 
 
 # ---- the unit
@@ -111,13 +77,9 @@ def start(unit: Path, root: Path) -> None:
     parser.optionxform = str  # type: ignore[assignment,method-assign]  # systemd's keys have capitals
     parser.read(unit)
     service = parser["Service"]
-    name, value = service["Environment"].split("=", 1)
     (root / "var/lib" / service["StateDirectory"]).mkdir(parents=True)
-    with serving(shlex.split(service["ExecStart"]), {**environment(), name: value}) as address:
-        asking = {**environment(), name: address}
-        after = subprocess.run(shlex.split(service["ExecStartPost"]), env=asking, timeout=SECONDS, check=False)
-        assert after.returncode == 0
-        shell("ottla topics create orders", root, {**asking, "PATH": f"{root}/opt/ottla/bin:{asking['PATH']}"})
+    with serving(shlex.split(service["ExecStart"]), environment()) as address:
+        shell(f"ottla topics create orders -b {address}", root, environment(root / "opt/ottla/bin"))
     assert (root / "var/lib/ottla/orders-0").is_dir()
     assert (root / "var/lib/ottla/.kafka_cleanshutdown").is_file()
 
@@ -134,10 +96,10 @@ def instructions(text: str) -> Iterator[tuple[str, str]]:
 
 
 PIP: Final = """#!/bin/sh
-if [ "$1" = wheel ]; then exec {here} -m pip "$@" --quiet --no-build-isolation; fi
+if [ "$1" = wheel ]; then exec {here} -m pip "$@" --quiet; fi
 exec {here} -m pip --python {there} "$@" --quiet
 """
-"""The base image's pip. It is the one that runs these tests, and builds with what is installed here: a minute less."""
+"""The base image's pip. It is the one that runs these tests."""
 
 
 class Build:
@@ -200,6 +162,7 @@ class Build:
             if path.is_dir():
                 shutil.copytree(path, to, dirs_exist_ok=True, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
             else:
+                to.mkdir(parents=True, exist_ok=True)
                 shutil.copy(path, to)
 
 
@@ -229,27 +192,44 @@ def test_the_page_builds_and_runs_the_image(tmp_path: Path, request: pytest.Fixt
     ]
 
 
-def test_the_steps_of_the_image_make_one_that_serves(tmp_path: Path) -> None:
-    build = Build(tmp_path, ROOT)
-
+def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
+    """With the variables and health checks of a compose file for apache/kafka."""
+    build = Build(tmp_path_factory.mktemp("i"), ROOT)  # short, for the path of the health socket
     for word, rest in instructions((ROOT / "contrib/Containerfile").read_text(encoding="utf-8")):
         build.take(word, rest)
+    (build.root / "dev/shm").mkdir(parents=True)
+    assert (build.settings["VOLUME"], build.settings["STOPSIGNAL"]) == ("/var/lib/ottla", "SIGTERM")
 
-    words = [*json.loads(build.settings["ENTRYPOINT"]), *json.loads(build.settings["CMD"])]
-    words = [moved(word, build.root) for word in words]
-    words[words.index("--listen") + 1] = "0.0.0.0:0"  # the port may be somebody else's on this machine
-    program = str(build.root / "usr/local/bin" / words[0])
-    asked = build.settings["HEALTHCHECK"].partition(" CMD ")[2]
-    assert build.settings["VOLUME"] == "/var/lib/ottla"
-    assert build.settings["STOPSIGNAL"] == "SIGTERM"
-    without_address = words[1:-2]  # what clients are told is the port 9092
-    with serving([program, *without_address], build.environment) as address:
-        port = address.rpartition(":")[2]
-        check = subprocess.run(
-            [program, *json.loads(asked)[1:]],
-            env={**build.environment, "OTTLA_BOOTSTRAP": f"localhost:{port}"},
-            timeout=SECONDS,
-            check=False,
-        )
-        assert check.returncode == 0
-    assert (build.root / "var/lib/ottla/.kafka_cleanshutdown").is_file()
+    def execute(script):
+        return shell(moved(script, build.root), build.root, build.environment)
+
+    compose = {
+        "CLUSTER_ID": "b3R0bGEtdGVzdC1jbHVzdA",
+        "KAFKA_NODE_ID": "7",
+        "KAFKA_PROCESS_ROLES": "broker,controller",
+        "KAFKA_LISTENERS": "CONTROLLER://:29093,HOST://127.0.0.1:0,INTERNAL://127.0.0.1:0",
+        "KAFKA_ADVERTISED_LISTENERS": "HOST://localhost:0,INTERNAL://broker:19092",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,HOST:PLAINTEXT,INTERNAL:PLAINTEXT",
+        "KAFKA_INTER_BROKER_LISTENER_NAME": "INTERNAL",
+        "KAFKA_CONTROLLER_LISTENER_NAMES": "CONTROLLER",
+        "KAFKA_CONTROLLER_QUORUM_VOTERS": "7@broker:29093",
+        "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": "1",
+        "KAFKA_TRANSACTION_STATE_LOG_MIN_ISR": "1",
+        "KAFKA_HEAP_OPTS": "-Xmx512m",
+        "KAFKA_LOG_DIRS": moved("/var/lib/kafka/data", build.root),
+    }
+    words = [moved(word, build.root) for name in ("ENTRYPOINT", "CMD") for word in json.loads(build.settings[name])]
+    with serving(words, build.environment | compose) as address:
+        cluster = AdminClient({"bootstrap.servers": address}).list_topics(timeout=30)
+        assert (cluster.cluster_id, cluster.brokers[7].host) == (compose["CLUSTER_ID"], "localhost")
+        execute(shlex.join(json.loads(build.settings["HEALTHCHECK"].partition(" CMD ")[2])))
+        checks = [
+            "topics.sh --list",
+            "broker-api-versions.sh",
+            "cluster.sh cluster-id",
+            "metadata-quorum.sh describe --status",
+        ]
+        for check in checks:
+            execute(f"/opt/kafka/bin/kafka-{check} --bootstrap-server {address}")
+        assert execute(f"/opt/kafka/bin/kafka-topics.sh --create --bootstrap-server {address} || echo $?") == "2\n"
+    assert (build.root / "var/lib/kafka/data/.kafka_cleanshutdown").is_file()

@@ -1,0 +1,45 @@
+"""Run installed programs in a user's environment, without this checkout on Python's path."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+SECONDS = 900
+
+
+def shell(script: str, directory: Path, environment: Mapping[str, str]) -> str:
+    done = subprocess.run(
+        ["bash", "-euo", "pipefail", "-c", script],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=SECONDS,
+        check=False,
+    )
+    assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def environment(*first: Path) -> dict[str, str]:
+    """An environment with some directories before the others, and without this project's own Python path."""
+    known = {key: value for key, value in os.environ.items() if key not in ("PYTHONPATH", "VIRTUAL_ENV")}
+    return {**known, "PATH": os.pathsep.join([*map(str, first), os.environ["PATH"]])}
+
+
+@contextmanager
+def serving(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[str]:
+    """Run a broker until the end of the block, then stop it as systemd and container daemons do. Yields its address."""
+    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
+        try:
+            assert process.stdout is not None
+            line = process.stdout.readline()
+            assert line.startswith("ottla ready on "), process.stderr.read() if process.stderr else ""
+            yield line.removeprefix("ottla ready on ").strip()
+            process.send_signal(signal.SIGTERM)
+            assert process.wait(20) == 0
+        finally:
+            process.kill()

@@ -1,0 +1,83 @@
+"""Install as users do, with build isolation and outside the checkout, then serve, produce and consume."""
+
+import shutil
+import sys
+
+import pytest
+from confluent_kafka import Consumer, Producer
+
+from tests.install.shell import environment, serving, shell
+from tests.support.pages import ROOT
+
+PYTHON = sys.executable
+UV = f"{PYTHON} -m uv --quiet"
+CODECS = ("gzip", "snappy", "lz4", "zstd")
+VALUE = " ".join(f"record {number}" for number in range(10_000))
+"""Longer than one block of snappy or LZ4."""
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run a script in a directory that has a copy of the project in `source`, with `venv/bin` on the path."""
+    products = shutil.ignore_patterns(".*", "build", "dist", "*.egg-info", "__pycache__", "ottla-data")
+    shutil.copytree(ROOT, tmp_path / "source", ignore=products)
+    return lambda script: shell(script, tmp_path, environment(tmp_path / "venv/bin"))
+
+
+def assert_works(run, directory, build):
+    """Every codec is compressed and decompressed by the installation, and by librdkafka."""
+    shutil.rmtree(directory / "source")
+    assert build in run("venv/bin/ottla --version")
+    words = [directory / "venv/bin/ottla", "serve", "--data", directory / "data", "--listen", "127.0.0.1:0"]
+    with serving(words, environment()) as address:
+        run(f"ottla ready -b {address} --timeout 60")
+        for topic, sent in zip(CODECS, reversed(CODECS), strict=True):
+            run(f"ottla topics create {topic} -c compression.type={topic} -b {address}")
+            producer = Producer({"bootstrap.servers": address, "compression.type": sent})
+            producer.produce(topic, VALUE)
+            assert producer.flush(60) == 0
+            run(f"echo last | ottla produce {topic} -b {address}")
+            assert run(f"ottla consume {topic} --until end -b {address}").splitlines() == [VALUE, "last"]
+        consumer = Consumer(
+            {
+                "bootstrap.servers": address,
+                "group.id": "g",
+                "group.protocol": "consumer",
+                "auto.offset.reset": "earliest",
+            }
+        )
+        consumer.subscribe([f"^({'|'.join(CODECS)})"])  # the broker matches this with RE2
+        values = [message.value().decode() for message in consumer.consume(2 * len(CODECS), 60)]
+        consumer.close()
+        assert sorted(values) == sorted([VALUE, "last"] * len(CODECS))
+        assert "zstd" in run(f"ottla topics list -b {address}")
+
+
+def test_pip_installs_the_compiled_build_from_a_git_url(run, tmp_path):
+    run("cd source && git init -q && git add . && git -c user.name=test -c user.email=test@localhost commit -qm test")
+    run(f"{PYTHON} -m venv venv && venv/bin/pip install git+file://{tmp_path}/source")
+    assert_works(run, tmp_path, "compiled build")
+
+
+def test_uv_installs_the_sdist_on_the_newest_python(run, tmp_path):
+    python = shutil.which("python3.14")
+    assert python, "python3.14 must be on PATH"
+    run(f"{UV} build --python {python} --sdist --out-dir dist source && {UV} venv --python {python} venv")
+    run(f"OTTLA_OPT_LEVEL=0 {UV} pip install --python venv dist/*.tar.gz")
+    assert_works(run, tmp_path, "compiled build, Python 3.14")
+
+
+def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
+    run(f"{UV} venv --python {PYTHON} venv")
+    run(f"{UV} pip install --python venv --resolution lowest-direct -r source/pyproject.toml")
+    run(f"{UV} pip install --python venv --no-deps {ROOT}/build/wheels/*.whl && {UV} pip check --python venv")
+    assert_works(run, tmp_path, "compiled build")
+
+
+def test_without_a_compiler_the_pure_build_is_installed(run, tmp_path):
+    leftover = tmp_path / "source/build/O2/lib/ottla/removed.py"
+    leftover.parent.mkdir(parents=True)
+    leftover.touch()
+    run(f"{UV} venv --python {PYTHON} venv && OTTLA_OPT_LEVEL=2 CC=missing {UV} pip install --python venv ./source")
+    assert not leftover.exists(), "a module of an earlier build would be packaged"
+    assert_works(run, tmp_path, "pure build")
