@@ -1,1 +1,1 @@
-"""What Kafka stores in its own topics and files: records of the metadata, group, transaction and share logs."""
+"""Kafka's storage formats: records of the metadata, group, transaction and share logs."""

@@ -1,6 +1,6 @@
-"""What consumers of a classic group tell each other through JoinGroup and SyncGroup.
+"""The consumer protocol, embedded in JoinGroup and SyncGroup.
 
-Brokers look into subscriptions only to see which topics a group needs. The version stands in front.
+Brokers parse subscriptions only to see which topics a group needs. It is prefixed with its version.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ class ConsumerProtocolSubscriptionTopicPartition(Struct):
 
 
 class ConsumerProtocolSubscription(Message, versions="0-3"):
-    """The topics that one member wants.
+    """The topics that one member subscribes to.
 
     Version 1 adds the partitions that it owns (KIP-429); 2 the generation they are from; 3 its rack (KIP-881).
     """

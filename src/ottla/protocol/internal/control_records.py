@@ -1,4 +1,4 @@
-"""Control records: ends of transactions, and the quorum's own entries in the metadata log.
+"""Control records: transaction markers, and the quorum's own entries in the metadata log.
 
 A control record's key is a `ControlRecordTypeSchema` with its version in front: 0 abort, 1 commit, 2 leader change, 3
 snapshot header, 4 snapshot footer, 5 KRaft version, 6 voters.
@@ -10,7 +10,7 @@ from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, s
 
 
 class ControlRecordTypeSchema(Message, versions="0"):
-    """The kind of a control record, as its key tells it."""
+    """The key of a control record, which holds its type."""
 
     type: int = int16()
 
@@ -49,7 +49,7 @@ class SnapshotFooterRecord(Message, versions="0", flexible="0+"):
 
 
 class SnapshotHeaderRecord(Message, versions="0", flexible="0+"):
-    """The first record of a metadata snapshot: how new its contents are."""
+    """The first record of a metadata snapshot, with the timestamp of the last record it covers."""
 
     version: int = int16()
     last_contained_log_timestamp: int = int64()

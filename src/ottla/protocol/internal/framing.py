@@ -1,4 +1,4 @@
-"""What stands in front of stored records: types and versions, so that a reader knows what follows.
+"""The type and version prefixes of stored records.
 
 * Records of the metadata log and of remote log metadata: three varints (frame version, record type, version), then the
   message. No key.
@@ -63,7 +63,7 @@ def encode_metadata_record(record: Message, version: int) -> bytes:
 
 
 def decode_metadata_record(data: bytes | memoryview) -> Message | RawRecord:
-    """Return a record of `__cluster_metadata`. Raises `DecodeError` for another frame version or damaged bytes."""
+    """Return a record of `__cluster_metadata`. Raises `DecodeError` for another frame version or corrupt data."""
     return _decode_framed("metadata_records", data)
 
 
@@ -78,9 +78,9 @@ def _decode_framed(module: str, data: bytes | memoryview) -> Message | RawRecord
         frame_version = reader.unsigned_varint()
         record_type, version = int(reader.unsigned_varint()), int(reader.unsigned_varint())
     except IndexError:
-        raise DecodeError("a record that ends within its frame") from None
+        raise DecodeError("the record ends within its frame") from None
     if frame_version != METADATA_FRAME_VERSION:
-        raise DecodeError(f"a record of frame version {frame_version}")
+        raise DecodeError(f"unsupported record frame version {frame_version} (expected {METADATA_FRAME_VERSION})")
     cls = _types(module).get(record_type)
     if cls is None or version not in cls.SCHEMA.versions:
         return RawRecord(record_type, version, bytes(data))
@@ -101,23 +101,23 @@ def decode_versioned(cls: type[M], data: bytes | memoryview) -> M:
     """Return a message that has its version in front.
 
     A version above the highest is read as the highest, as Kafka does with group members that are newer than itself.
-    Raises `DecodeError` for damaged bytes and `UnsupportedVersion` for a version below the lowest.
+    Raises `DecodeError` for corrupt data and `UnsupportedVersion` for a version below the lowest.
     """
     return decode(cls, min(_int16(data), cls.SCHEMA.versions.highest), data, INT16_BYTES)
 
 
 def decode_group_record(key: bytes, value: bytes | None) -> CoordinatorRecord | RawCoordinatorRecord:
-    """Return a record of `__consumer_offsets`. Raises `DecodeError` for damaged bytes."""
+    """Return a record of `__consumer_offsets`. Raises `DecodeError` for corrupt data."""
     return _decode_coordinator(("group_records", "share_group_records", "streams_group_records"), key, value)
 
 
 def decode_transaction_record(key: bytes, value: bytes | None) -> CoordinatorRecord | RawCoordinatorRecord:
-    """Return a record of `__transaction_state`. Raises `DecodeError` for damaged bytes."""
+    """Return a record of `__transaction_state`. Raises `DecodeError` for corrupt data."""
     return _decode_coordinator(("transaction_records",), key, value)
 
 
 def decode_share_record(key: bytes, value: bytes | None) -> CoordinatorRecord | RawCoordinatorRecord:
-    """Return a record of `__share_group_state`. Raises `DecodeError` for damaged bytes."""
+    """Return a record of `__share_group_state`. Raises `DecodeError` for corrupt data."""
     return _decode_coordinator(("share_state_records",), key, value)
 
 
@@ -147,7 +147,7 @@ def _record_type(record: Message) -> int:
 
 def _int16(data: bytes | memoryview) -> int:
     if len(data) < INT16_BYTES:
-        raise DecodeError("a record that ends within its type or version")
+        raise DecodeError("the record ends within its type or version")
     return int.from_bytes(data[:INT16_BYTES], "big", signed=True)
 
 

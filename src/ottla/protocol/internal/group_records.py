@@ -106,7 +106,7 @@ class TopicMetadata(Struct):
 
 
 class ConsumerGroupPartitionMetadataValue(Message, key=4, versions="0", flexible="0+"):
-    """What a consumer group knew of its topics; now only removed by tombstones."""
+    """A consumer group's topic metadata; now only removed by tombstones."""
 
     topics: list[TopicMetadata] = array(TopicMetadata)
 
@@ -129,7 +129,7 @@ class ClassicMemberMetadata(Struct):
 
 
 class ConsumerGroupMemberMetadataValue(Message, key=5, versions="0", flexible="0+"):
-    """What a member said of itself; the tagged part is there for classic members only."""
+    """A member's metadata; the tagged part is present for classic members only."""
 
     instance_id: str | None = string(nullable="0+")
     rack_id: str | None = string(nullable="0+")
@@ -168,13 +168,13 @@ class TopicPartition(Struct):
 
 
 class ConsumerGroupTargetAssignmentMemberValue(Message, key=7, versions="0", flexible="0+"):
-    """The partitions that a member shall have in the end."""
+    """The partitions in a member's target assignment."""
 
     topic_partitions: list[TopicPartition] = array(TopicPartition)
 
 
 class ConsumerGroupCurrentMemberAssignmentKey(Message, key=8, versions="0"):
-    """A member of a consumer group in its present assignment."""
+    """A member of a consumer group in its current assignment."""
 
     group_id: str = string()
     member_id: str = string()
@@ -187,7 +187,7 @@ class TopicPartitions(Struct):
 
 
 class ConsumerGroupCurrentMemberAssignmentValue(Message, key=8, versions="0", flexible="0+"):
-    """A member's epochs, and the partitions that it has or must give up first."""
+    """A member's epochs, and the partitions that it owns or must revoke."""
 
     member_epoch: int = int32()
     previous_member_epoch: int = int32()

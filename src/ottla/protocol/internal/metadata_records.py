@@ -1,6 +1,6 @@
-"""Records of `__cluster_metadata`: brokers, topics, settings, features, rules and quotas as KRaft stores them.
+"""Records of `__cluster_metadata`: brokers, topics, settings, features, ACLs and quotas as KRaft stores them.
 
-The key is the record type; `framing` writes it and the version in front. Types 6, 13 and 16 are gone from Kafka.
+The key is the record type; `framing` writes it and the version in front. Types 6, 13 and 16 were removed from Kafka.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class RegisterBrokerRecord(Message, key=0, versions="0-4", flexible="0+"):
 
 
 class UnregisterBrokerRecord(Message, key=1, versions="0", flexible="0+"):
-    """A broker is forgotten, with all its registration said."""
+    """A broker's registration is removed."""
 
     broker_id: int = int32()
     broker_epoch: int = int64()
@@ -99,7 +99,7 @@ class ConfigRecord(Message, key=4, versions="0", flexible="0+"):
 
 
 class PartitionChangeRecord(Message, key=5, versions="0-2", flexible="0+"):
-    """What changed about a partition; what is left out stays. Leader -2 means no change.
+    """A change to a partition; omitted fields are unchanged. Leader -2 means no change.
 
     Version 1 adds directories (KIP-858); 2 eligible leader replicas (KIP-966).
     """
@@ -182,7 +182,7 @@ class ClientQuotaRecord(Message, key=14, versions="0", flexible="0+"):
 
 
 class ProducerIdsRecord(Message, key=15, versions="0", flexible="0+"):
-    """A block of producer ids was handed out, up to the next free one."""
+    """A block of producer ids was allocated, up to the next free one."""
 
     broker_id: int = int32()
     broker_epoch: int = int64(default=-1)
@@ -190,7 +190,7 @@ class ProducerIdsRecord(Message, key=15, versions="0", flexible="0+"):
 
 
 class BrokerRegistrationChangeRecord(Message, key=17, versions="0-3", flexible="0+"):
-    """What changed about a broker: fenced -1 or 1, controlled shutdown.
+    """A change to a broker: fenced -1 or 1, controlled shutdown.
 
     Version 2 adds directories (KIP-858); 3 cordoned ones.
     """
@@ -204,7 +204,7 @@ class BrokerRegistrationChangeRecord(Message, key=17, versions="0-3", flexible="
 
 
 class AccessControlEntryRecord(Message, key=18, versions="0", flexible="0+"):
-    """An access rule is added under an id of its own."""
+    """An ACL is added under an id of its own."""
 
     id: bytes = uuid()
     resource_type: int = int8()
@@ -217,7 +217,7 @@ class AccessControlEntryRecord(Message, key=18, versions="0", flexible="0+"):
 
 
 class RemoveAccessControlEntryRecord(Message, key=19, versions="0", flexible="0+"):
-    """The access rule of an id is removed."""
+    """The ACL of an id is removed."""
 
     id: bytes = uuid()
 
@@ -227,7 +227,7 @@ class NoOpRecord(Message, key=20, versions="0", flexible="0+"):
 
 
 class ZkMigrationStateRecord(Message, key=21, versions="0", flexible="0+"):
-    """How far a migration from ZooKeeper has come; 0 in clusters that never had it."""
+    """The state of a migration from ZooKeeper; 0 in clusters that never had it."""
 
     zk_migration_state: int = int8()
 
@@ -240,17 +240,17 @@ class RemoveUserScramCredentialRecord(Message, key=22, versions="0", flexible="0
 
 
 class BeginTransactionRecord(Message, key=23, versions="0", flexible="0+"):
-    """Records from here on count only when the end follows (KIP-868)."""
+    """Begins a metadata transaction (KIP-868)."""
 
     name: str | None = string(nullable="0+", default=None, tag=0)
 
 
 class EndTransactionRecord(Message, key=24, versions="0", flexible="0+"):
-    """Records since the beginning of the metadata transaction count."""
+    """Commits a metadata transaction."""
 
 
 class AbortTransactionRecord(Message, key=25, versions="0", flexible="0+"):
-    """Records since the beginning of the metadata transaction do not count."""
+    """Aborts a metadata transaction."""
 
     reason: str | None = string(nullable="0+", default=None, tag=0)
 
@@ -275,7 +275,7 @@ class ControllerFeature(Struct):
 
 
 class RegisterControllerRecord(Message, key=27, versions="0", flexible="0+"):
-    """A controller says its addresses and features (KIP-919)."""
+    """A controller registers its addresses and features (KIP-919)."""
 
     controller_id: int = int32()
     incarnation_id: bytes = uuid()
@@ -285,12 +285,12 @@ class RegisterControllerRecord(Message, key=27, versions="0", flexible="0+"):
 
 
 class ClearElrRecord(Message, key=28, versions="0", flexible="0+"):
-    """Eligible leader replicas are forgotten, of one topic or of all when none is named (KIP-966)."""
+    """Eligible leader replicas are removed, of one topic or of all when none is named (KIP-966)."""
 
     topic_name: str = string()
 
 
 class UnregisterControllerRecord(Message, key=29, versions="0", flexible="0+"):
-    """A controller's registration is forgotten."""
+    """A controller's registration is removed."""
 
     controller_id: int = int32()

@@ -1,4 +1,4 @@
-"""A principal as brokers forward it to controllers. The version stands in front."""
+"""A principal as brokers forward it to controllers. It is prefixed with its version."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ottla.protocol.schema import Message, boolean, string
 
 
 class DefaultPrincipalData(Message, versions="0", flexible="0+"):
-    """Type and name of a principal, and whether a token spoke for it."""
+    """Type and name of a principal, and whether it authenticated with a delegation token."""
 
     type: str = string()
     name: str = string()

@@ -17,7 +17,7 @@ class ProducerEntry(Struct):
 
 
 class ProducerSnapshot(Message, versions="1"):
-    """Every producer's last sequence, epoch and open transaction. The version stands in front; the CRC covers what
+    """Every producer's last sequence, epoch and open transaction. It is prefixed with its version; the CRC covers what
     follows it.
     """
 

@@ -1,4 +1,4 @@
-"""The file `quorum-state` beside the metadata log: whom this node voted for, and who leads."""
+"""The file `quorum-state` beside the metadata log: this node's vote and the current leader."""
 
 from __future__ import annotations
 

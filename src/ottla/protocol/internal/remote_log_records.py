@@ -1,4 +1,4 @@
-"""Records of `__remote_log_metadata`: what is where in tiered storage (KIP-405)."""
+"""Records of `__remote_log_metadata`: the segments in tiered storage (KIP-405)."""
 
 from __future__ import annotations
 

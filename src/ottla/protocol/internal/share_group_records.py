@@ -13,7 +13,7 @@ class ShareGroupMemberMetadataKey(Message, key=10, versions="0"):
 
 
 class ShareGroupMemberMetadataValue(Message, key=10, versions="0", flexible="0+"):
-    """What a member of a share group said of itself."""
+    """A share group member's metadata."""
 
     rack_id: str | None = string(nullable="0+")
     client_id: str = string()
@@ -60,13 +60,13 @@ class TopicPartition(Struct):
 
 
 class ShareGroupTargetAssignmentMemberValue(Message, key=13, versions="0", flexible="0+"):
-    """The partitions that a member of a share group shall have."""
+    """The partitions in a share group member's target assignment."""
 
     topic_partitions: list[TopicPartition] = array(TopicPartition)
 
 
 class ShareGroupCurrentMemberAssignmentKey(Message, key=14, versions="0"):
-    """A member of a share group in its present assignment."""
+    """A member of a share group in its current assignment."""
 
     group_id: str = string()
     member_id: str = string()
@@ -104,7 +104,7 @@ class TopicInfo(Struct):
 
 
 class ShareGroupStatePartitionMetadataValue(Message, key=15, versions="0", flexible="0+"):
-    """Partitions whose state is being initialized, is there, or is being deleted."""
+    """Partitions whose state is being initialized, is initialized, or is being deleted."""
 
     initializing_topics: list[TopicPartitionsInfo] = array(TopicPartitionsInfo)
     initialized_topics: list[TopicPartitionsInfo] = array(TopicPartitionsInfo)

@@ -1,9 +1,9 @@
-"""A committed offset as it usually stands in `__consumer_offsets`, read where it stands.
+"""The fast path for decoding committed offsets in `__consumer_offsets`.
 
-A start may have to read a million of them, and building a key and a value message for each costs more than all else.
-This knows key version 0 with value versions 3 and 4 (metadata below 127 bytes, no tag but the topic's id), which is
-what Kafka 2.1 and later write. Whatever is not of that form, damaged or merely rare, is None here and goes the general
-way (`framing.decode_group_record`), which reads the same; a test holds both to the same values.
+Startup may have to read a million of them, and building a key and a value message for each would be the main cost. This
+handles key version 0 with value versions 3 and 4 (metadata below 127 bytes, no tag but the topic's id), which is what
+Kafka 2.1 and later write. Anything else takes the general path, `framing.decode_group_record`; a test checks that both
+agree.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ TOPIC_ID_VERSION: Final = 4
 ZERO_TOPIC_ID: Final = bytes(16)
 
 KEY_BYTES: Final = 10
-"""Of a key with empty names: record type, two sizes, partition."""
+"""The size of a key with empty names: record type, two sizes, partition."""
 NAME_AT: Final = 4
 METADATA_SIZE_AT: Final = 14
-"""Behind version, offset and leader epoch."""
+"""After version, offset and leader epoch."""
 PLAIN_BYTES: Final = 24
-"""Of a value with empty metadata, whose size takes two bytes in version 3, in version 4 one as does that of tags."""
+"""The size of a value with empty metadata. Version 4 has a shorter length but adds a tag count."""
 TOPIC_ID_BYTES: Final = 18
-"""The topic's id as a tagged field: its tag, its size, itself."""
+"""The topic's id as a tagged field: tag, size and value."""
 LONG_METADATA_BYTES: Final = 127
-"""From here on its size, which counts from 1, takes two bytes."""
+"""The metadata size from which the compact length needs two bytes."""
 
 StoredOffset = tuple[str, str, int, int, int, str, int, bytes]
 """Group, topic, partition, offset, leader epoch, metadata, time of the commit in ms since the epoch, topic id."""
 
 
 def read_stored_offset(key: bytes, value: bytes) -> StoredOffset | None:
-    """Return what a record says when it is of the usual form, else None."""
+    """Return the record's fields, or None if it needs the general path."""
     key_size: i64 = len(key)
     value_size: i64 = len(value)
     if key_size < KEY_BYTES or value_size < PLAIN_BYTES or read_i16_be(key, 0) != OFFSET_COMMIT:

@@ -45,7 +45,7 @@ class KeyValue(Struct):
 
 
 class StreamsGroupMemberMetadataValue(Message, key=19, versions="0", flexible="0+"):
-    """What a member of a streams group said of itself."""
+    """A streams group member's metadata."""
 
     instance_id: str | None = string(nullable="0+")
     rack_id: str | None = string(nullable="0+")
@@ -84,7 +84,7 @@ class StreamsGroupTargetAssignmentMemberValueTaskIds(Struct):
 
 
 class StreamsGroupTargetAssignmentMemberValue(Message, key=21, versions="0", flexible="0+"):
-    """The tasks that a member shall have in the end."""
+    """The tasks in a member's target assignment."""
 
     active_tasks: list[StreamsGroupTargetAssignmentMemberValueTaskIds] = array(
         StreamsGroupTargetAssignmentMemberValueTaskIds
@@ -98,7 +98,7 @@ class StreamsGroupTargetAssignmentMemberValue(Message, key=21, versions="0", fle
 
 
 class StreamsGroupCurrentMemberAssignmentKey(Message, key=22, versions="0"):
-    """A member of a streams group in its present assignment."""
+    """A member of a streams group in its current assignment."""
 
     group_id: str = string()
     member_id: str = string()
@@ -111,7 +111,7 @@ class StreamsGroupCurrentMemberAssignmentValueTaskIds(Struct):
 
 
 class StreamsGroupCurrentMemberAssignmentValue(Message, key=22, versions="0", flexible="0+"):
-    """A member's epochs, and the tasks that it has or must give up first."""
+    """A member's epochs, and the tasks that it owns or must revoke."""
 
     member_epoch: int = int32()
     previous_member_epoch: int = int32()

@@ -1,4 +1,4 @@
-"""What members of Kafka Streams tell each other in the user data of a classic group's subscription."""
+"""The user data of Kafka Streams in a classic group's subscription."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ClientTag(Struct):
 
 
 class SubscriptionInfoData(Message, versions="1-11"):
-    """Tasks and their offsets, as Streams' own assignor needs them. It stands in the user data of subscriptions."""
+    """Tasks and their offsets, as Streams' own assignor needs them."""
 
     version: int = int32()
     latest_supported_version: int = int32("3+", default=-1)

@@ -1,4 +1,4 @@
-"""Records of `__transaction_state`: one per transactional id, the newest counts."""
+"""Records of `__transaction_state`: the latest record of a transactional id holds its state."""
 
 from __future__ import annotations
 

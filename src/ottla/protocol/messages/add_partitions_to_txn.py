@@ -1,4 +1,4 @@
-"""AddPartitionsToTxn: say which partitions a transaction will write to (API key 24)."""
+"""AddPartitionsToTxn: add partitions to a transaction (API key 24)."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ class AddPartitionsToTxnTransaction(Struct):
 
 
 class AddPartitionsToTxnRequest(Message, key=24, versions="0-5", flexible="3+"):
-    """Partitions to enter in a transaction. Since version 4 it is sent by brokers, for several transactions (KIP-890);
-    older versions come from clients. Version 5 stands for newer errors.
+    """Partitions to add to a transaction. Since version 4 it is sent by brokers, for several transactions (KIP-890);
+    older versions come from clients. Version 5 allows newer errors.
     """
 
     transactions: list[AddPartitionsToTxnTransaction] = array(AddPartitionsToTxnTransaction, "4+")
@@ -46,7 +46,7 @@ class AddPartitionsToTxnResult(Struct):
 
 
 class AddPartitionsToTxnResponse(Message, key=24, versions="0-5", flexible="3+"):
-    """What became of each partition, by transaction since version 4."""
+    """The result for each partition, by transaction since version 4."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16("4+", ignorable=True)

@@ -1,4 +1,4 @@
-"""AddRaftVoter: let a controller vote (KIP-853; API key 80)."""
+"""AddRaftVoter: add a voter to the metadata quorum (KIP-853; API key 80)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ class Listener(Struct):
 
 
 class AddRaftVoterRequest(Message, key=80, versions="0-1", flexible="0+"):
-    """The voter, its directory and addresses. Version 1 tells whether to answer only when it is committed."""
+    """The voter, its directory and addresses. Version 1 selects whether the response waits for the commit."""
 
     cluster_id: str | None = string(nullable="0+")
     timeout_ms: int = int32()
@@ -23,7 +23,7 @@ class AddRaftVoterRequest(Message, key=80, versions="0-1", flexible="0+"):
 
 
 class AddRaftVoterResponse(Message, key=80, versions="0-1", flexible="0+"):
-    """What became of it."""
+    """The result."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

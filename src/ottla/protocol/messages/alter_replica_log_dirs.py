@@ -16,7 +16,7 @@ class AlterReplicaLogDir(Struct):
 
 
 class AlterReplicaLogDirsRequest(Message, key=34, versions="1-2", flexible="2+"):
-    """Directories, and the partitions that shall live there."""
+    """Directories, and the partitions to move to each."""
 
     dirs: list[AlterReplicaLogDir] = array(AlterReplicaLogDir)
 
@@ -32,7 +32,7 @@ class AlterReplicaLogDirTopicResult(Struct):
 
 
 class AlterReplicaLogDirsResponse(Message, key=34, versions="1-2", flexible="2+"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     throttle_time_ms: int = int32()
     results: list[AlterReplicaLogDirTopicResult] = array(AlterReplicaLogDirTopicResult)

@@ -1,4 +1,4 @@
-"""AlterShareGroupOffsets: move where a share group starts (KIP-932; API key 91)."""
+"""AlterShareGroupOffsets: set a share group's start offsets (KIP-932; API key 91)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class AlterShareGroupOffsetsResponseTopic(Struct):
 
 
 class AlterShareGroupOffsetsResponse(Message, key=91, versions="0", flexible="0+"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -49,7 +49,7 @@ class DescribedGroup(Struct):
 
 
 class ConsumerGroupDescribeResponse(Message, key=69, versions="0-1", flexible="0+"):
-    """Epochs, members, their assignments and targets. Version 1 tells classic members apart."""
+    """Epochs, members, their assignments and targets. Version 1 adds the member type."""
 
     throttle_time_ms: int = int32()
     groups: list[DescribedGroup] = array(DescribedGroup)

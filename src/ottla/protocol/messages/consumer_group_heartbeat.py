@@ -1,4 +1,4 @@
-"""ConsumerGroupHeartbeat: all that a member of the new group protocol says (KIP-848; API key 68)."""
+"""ConsumerGroupHeartbeat: join, stay in or leave a consumer group (KIP-848; API key 68)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CreateAcls: add access rules (API key 30)."""
+"""CreateAcls: add ACLs (API key 30)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class AclCreation(Struct):
 
 
 class CreateAclsRequest(Message, key=30, versions="1-3", flexible="2+"):
-    """Rules to add. Version 1 added the pattern type (KIP-290); 3 users as a kind of resource."""
+    """ACLs to add. Version 1 added the pattern type (KIP-290); 3 users as a kind of resource."""
 
     creations: list[AclCreation] = array(AclCreation)
 
@@ -27,7 +27,7 @@ class AclCreationResult(Struct):
 
 
 class CreateAclsResponse(Message, key=30, versions="1-3", flexible="2+"):
-    """What became of each rule, in the order of the request."""
+    """The result for each ACL, in the order of the request."""
 
     throttle_time_ms: int = int32()
     results: list[AclCreationResult] = array(AclCreationResult)

@@ -1,4 +1,4 @@
-"""DeleteAcls: remove access rules (API key 31)."""
+"""DeleteAcls: remove ACLs (API key 31)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class DeleteAclsFilterResult(Struct):
 
 
 class DeleteAclsResponse(Message, key=31, versions="1-3", flexible="2+"):
-    """For each filter the rules that it removed."""
+    """For each filter the ACLs that it removed."""
 
     throttle_time_ms: int = int32()
     filter_results: list[DeleteAclsFilterResult] = array(DeleteAclsFilterResult)

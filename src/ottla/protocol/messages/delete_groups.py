@@ -1,4 +1,4 @@
-"""DeleteGroups: remove groups that nobody is in (API key 42)."""
+"""DeleteGroups: delete empty groups (API key 42)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class DeletableGroupResult(Struct):
 
 
 class DeleteGroupsResponse(Message, key=42, versions="0-3", flexible="2+"):
-    """What became of each group. Version 3 adds a text."""
+    """The result for each group. Version 3 adds an error message."""
 
     throttle_time_ms: int = int32()
     results: list[DeletableGroupResult] = array(DeletableGroupResult)

@@ -33,6 +33,6 @@ class DeleteStateResult(Struct):
 
 
 class DeleteShareGroupStateResponse(Message, key=86, versions="0", flexible="0+"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     results: list[DeleteStateResult] = array(DeleteStateResult)

@@ -11,7 +11,7 @@ class DeleteTopicState(Struct):
 
 
 class DeleteTopicsRequest(Message, key=20, versions="1-6", flexible="4+"):
-    """Topics to remove. Version 6 takes ids as well as names (KIP-516)."""
+    """Topics to remove. Version 6 accepts ids as well as names (KIP-516)."""
 
     topics: list[DeleteTopicState] = array(DeleteTopicState, "6+")
     topic_names: list[str] = array(string, "1-5", ignorable=True)
@@ -26,7 +26,7 @@ class DeletableTopicResult(Struct):
 
 
 class DeleteTopicsResponse(Message, key=20, versions="1-6", flexible="4+"):
-    """What became of each topic. Version 5 adds a text; 6 the id."""
+    """The result for each topic. Version 5 adds an error message; 6 the id."""
 
     throttle_time_ms: int = int32()
     responses: list[DeletableTopicResult] = array(DeletableTopicResult)

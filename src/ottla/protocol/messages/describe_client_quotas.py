@@ -1,4 +1,4 @@
-"""DescribeClientQuotas: which quotas are set (KIP-546; API key 48)."""
+"""DescribeClientQuotas: list client quotas (KIP-546; API key 48)."""
 
 from __future__ import annotations
 

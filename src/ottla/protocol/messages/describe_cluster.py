@@ -6,7 +6,7 @@ from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, 
 
 
 class DescribeClusterRequest(Message, key=60, versions="0-2", flexible="0+"):
-    """What to show. Version 1 can ask controllers (KIP-919); 2 for brokers that are fenced."""
+    """Version 1 adds the endpoint type (KIP-919); 2 can include fenced brokers."""
 
     include_cluster_authorized_operations: bool = boolean()
     endpoint_type: int = int8("1+", default=1)
@@ -22,7 +22,7 @@ class DescribeClusterBroker(Struct):
 
 
 class DescribeClusterResponse(Message, key=60, versions="0-2", flexible="0+"):
-    """Id, controller and brokers. Version 1 tells whose addresses these are; 2 who is fenced."""
+    """Id, controller and brokers. Version 1 adds the endpoint type; 2 the fenced flag."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

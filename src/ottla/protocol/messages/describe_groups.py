@@ -6,7 +6,7 @@ from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32,
 
 
 class DescribeGroupsRequest(Message, key=15, versions="0-6", flexible="5+"):
-    """Groups to describe. Version 3 can ask for permitted operations (KIP-430)."""
+    """Groups to describe. Version 3 can ask for authorized operations (KIP-430)."""
 
     groups: list[str] = array(string)
     include_authorized_operations: bool = boolean("3+")
@@ -35,8 +35,8 @@ class DescribedGroup(Struct):
 class DescribeGroupsResponse(Message, key=15, versions="0-6", flexible="5+"):
     """Each group's state, protocol and members.
 
-    Version 1 adds the throttle time; 3 permitted operations; 4 static members; 6 a text, and an error for groups that
-    do not exist (KIP-1043).
+    Version 1 adds the throttle time; 3 authorized operations; 4 static members; 6 an error message, and an error for
+    groups that do not exist (KIP-1043).
     """
 
     throttle_time_ms: int = int32("1+", ignorable=True)

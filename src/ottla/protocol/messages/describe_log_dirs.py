@@ -1,4 +1,4 @@
-"""DescribeLogDirs: what lies in a broker's directories (API key 35)."""
+"""DescribeLogDirs: list the replicas in a broker's log directories (API key 35)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class DescribableLogDirTopic(Struct):
 
 
 class DescribeLogDirsRequest(Message, key=35, versions="1-5", flexible="2+"):
-    """Partitions to look for; null means all."""
+    """Partitions to describe; null means all."""
 
     topics: list[DescribableLogDirTopic] | None = array(DescribableLogDirTopic, nullable="0+")
 
@@ -40,8 +40,8 @@ class DescribeLogDirsResult(Struct):
 class DescribeLogDirsResponse(Message, key=35, versions="1-5", flexible="2+"):
     """Sizes by directory and partition.
 
-    Version 3 adds an error for the whole answer; 4 the volume's size and free space (KIP-827); 5 whether the directory
-    is cordoned off from new partitions.
+    Version 3 adds a top-level error code; 4 the volume's size and free space (KIP-827); 5 whether the directory is
+    cordoned off from new partitions.
     """
 
     throttle_time_ms: int = int32()

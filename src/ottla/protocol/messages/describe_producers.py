@@ -1,4 +1,4 @@
-"""DescribeProducers: who is writing to partitions (KIP-664; API key 61)."""
+"""DescribeProducers: list the active producers of partitions (KIP-664; API key 61)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class TopicRequest(Struct):
 
 
 class DescribeProducersRequest(Message, key=61, versions="0", flexible="0+"):
-    """Partitions to look at."""
+    """Partitions to describe."""
 
     topics: list[TopicRequest] = array(TopicRequest)
 

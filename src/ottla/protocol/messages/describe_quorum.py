@@ -1,4 +1,4 @@
-"""DescribeQuorum: who votes in the metadata quorum, and how far they are (KIP-595; API key 55)."""
+"""DescribeQuorum: the voters of the metadata quorum and their progress (KIP-595; API key 55)."""
 
 from __future__ import annotations
 

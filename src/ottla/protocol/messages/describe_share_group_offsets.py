@@ -1,4 +1,4 @@
-"""DescribeShareGroupOffsets: where share groups start (KIP-932; API key 90)."""
+"""DescribeShareGroupOffsets: the start offsets of share groups (KIP-932; API key 90)."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ class Cursor(Struct):
 
 
 class DescribeTopicPartitionsRequest(Message, key=75, versions="0", flexible="0+"):
-    """Topics, none for all, how many partitions to show, and where the last page ended."""
+    """Topics, none for all, a partition limit and a cursor."""
 
     topics: list[TopicRequest] = array(TopicRequest)
     response_partition_limit: int = int32(default=2000)
@@ -44,7 +44,7 @@ class DescribeTopicPartitionsResponseTopic(Struct):
 
 
 class DescribeTopicPartitionsResponse(Message, key=75, versions="0", flexible="0+"):
-    """Partitions with their eligible leaders, and where to go on."""
+    """Partitions with their eligible leaders, and the next cursor."""
 
     throttle_time_ms: int = int32()
     topics: list[DescribeTopicPartitionsResponseTopic] = array(DescribeTopicPartitionsResponseTopic)

@@ -1,4 +1,4 @@
-"""DescribeUserScramCredentials: who has SCRAM credentials (KIP-554; API key 50)."""
+"""DescribeUserScramCredentials: list users with SCRAM credentials (KIP-554; API key 50)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ class UserName(Struct):
 
 
 class DescribeUserScramCredentialsRequest(Message, key=50, versions="0", flexible="0+"):
-    """Users to look for; null or none means all."""
+    """Users to describe; null or none means all."""
 
     users: list[UserName] | None = array(UserName, nullable="0+")
 

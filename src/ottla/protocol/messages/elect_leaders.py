@@ -1,4 +1,4 @@
-"""ElectLeaders: have leaders elected anew (API key 43)."""
+"""ElectLeaders: trigger leader elections (API key 43)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class ReplicaElectionResult(Struct):
 
 
 class ElectLeadersResponse(Message, key=43, versions="0-2", flexible="2+"):
-    """What became of each partition. Version 1 adds an error for the whole answer."""
+    """The result for each partition. Version 1 adds a top-level error code."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16("1+")

@@ -6,7 +6,7 @@ from ottla.protocol.schema import Message, boolean, int16, int32, int64, string
 
 
 class EndTxnRequest(Message, key=26, versions="0-5", flexible="3+"):
-    """How the transaction ends. Version 5 asks for a raised epoch with each end (KIP-890)."""
+    """How the transaction ends. Version 5 bumps the epoch after each transaction (KIP-890)."""
 
     transactional_id: str = string()
     producer_id: int = int64()
@@ -15,7 +15,7 @@ class EndTxnRequest(Message, key=26, versions="0-5", flexible="3+"):
 
 
 class EndTxnResponse(Message, key=26, versions="0-5", flexible="3+"):
-    """Whether the end was decided. Version 5 adds the producer's id and epoch for its next transaction."""
+    """The result. Version 5 adds the producer's id and epoch for its next transaction."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -116,11 +116,11 @@ class NodeEndpoint(Struct):
 
 
 class FetchResponse(Message, key=1, versions="4-18", flexible="12+"):
-    """Record batches of each partition and how far they may be read.
+    """Record batches of each partition with its high watermark and last stable offset.
 
-    Version 5 adds the log's start; 7 the session (KIP-227) and an error for the whole answer; 11 the replica that suits
-    the client better (KIP-392); 12 where logs diverge, the present leader and a snapshot, each as a tagged field; 13
-    topic ids; 16 addresses of leaders (KIP-951).
+    Version 5 adds the log start offset; 7 the session (KIP-227) and a top-level error code; 11 the preferred read
+    replica (KIP-392); 12 the diverging epoch, the current leader and a snapshot, each as a tagged field; 13 topic ids;
+    16 addresses of leaders (KIP-951).
     """
 
     throttle_time_ms: int = int32()

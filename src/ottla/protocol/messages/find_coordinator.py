@@ -1,4 +1,4 @@
-"""FindCoordinator: which broker takes care of a group, a transaction or a share partition (API key 10)."""
+"""FindCoordinator: find the coordinator of a group, transaction or share partition (API key 10)."""
 
 from __future__ import annotations
 
@@ -6,9 +6,7 @@ from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, st
 
 
 class FindCoordinatorRequest(Message, key=10, versions="0-6", flexible="3+"):
-    """What is looked for. Version 1 adds the kind of key; 4 several keys at once (KIP-699); 6 share
-    groups (KIP-932).
-    """
+    """The coordinator key. Version 1 adds the kind of key; 4 several keys (KIP-699); 6 share groups (KIP-932)."""
 
     key: str = string("0-3")
     key_type: int = int8("1+")
@@ -25,7 +23,7 @@ class Coordinator(Struct):
 
 
 class FindCoordinatorResponse(Message, key=10, versions="0-6", flexible="3+"):
-    """The coordinator's address. Version 1 adds the throttle time and a text; 4 answers for several keys."""
+    """The coordinator's address. Version 1 adds the throttle time and an error message; 4 results for several keys."""
 
     throttle_time_ms: int = int32("1+", ignorable=True)
     error_code: int = int16("0-3")

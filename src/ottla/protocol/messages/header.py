@@ -1,6 +1,6 @@
 """The headers before every request and response.
 
-`ottla.protocol.headers` has codecs of its own for these, since every frame needs them; this is what they do.
+`ottla.protocol.headers` has faster, equivalent codecs, because every frame needs one.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from ottla.protocol.schema import Message, int16, int32, string
 
 
 class RequestHeader(Message, versions="1-2", flexible="2+"):
-    """What is asked, in which version, and by what number the answer will be known.
+    """The API key, API version, correlation id and client id.
 
     Version 2 adds tagged fields; the client id keeps its plain form even there, so that a broker can read it before it
-    has made sense of the version.
+    has checked the version.
     """
 
     request_api_key: int = int16()
@@ -22,6 +22,6 @@ class RequestHeader(Message, versions="1-2", flexible="2+"):
 
 
 class ResponseHeader(Message, versions="0-1", flexible="1+"):
-    """Which request this answers. Version 1 adds tagged fields; ApiVersions never uses it."""
+    """The request's correlation id. Version 1 adds tagged fields; ApiVersions never uses it."""
 
     correlation_id: int = int32()

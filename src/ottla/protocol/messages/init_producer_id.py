@@ -6,10 +6,10 @@ from ottla.protocol.schema import Message, boolean, int16, int32, int64, string
 
 
 class InitProducerIdRequest(Message, key=22, versions="0-6", flexible="2+"):
-    """An idempotent or transactional producer introduces itself.
+    """Initializes an idempotent or transactional producer.
 
-    Version 3 lets it bring its id to have the epoch raised (KIP-360); 4 tells fenced producers apart; 6 takes part in
-    two-phase commits (KIP-939) and is not announced.
+    Version 3 can bump the epoch of an existing id (KIP-360); 4 allows PRODUCER_FENCED; 6 accepts part in two-phase
+    commits (KIP-939) and is not advertised.
     """
 
     transactional_id: str | None = string(nullable="0+")

@@ -35,6 +35,6 @@ class InitializeStateResult(Struct):
 
 
 class InitializeShareGroupStateResponse(Message, key=83, versions="0", flexible="0+"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     results: list[InitializeStateResult] = array(InitializeStateResult)

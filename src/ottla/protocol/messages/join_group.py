@@ -1,4 +1,4 @@
-"""JoinGroup: enter a classic consumer group, or its next generation (API key 11)."""
+"""JoinGroup: join or rejoin a classic group (API key 11)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ class JoinGroupRequestProtocol(Struct):
 
 
 class JoinGroupRequest(Message, key=11, versions="0-9", flexible="6+"):
-    """A member with the assignment protocols that it speaks.
+    """A member with the assignment protocols that it supports.
 
-    Version 1 adds a rebalance timeout of its own; 4 makes members without an id come twice (KIP-394); 5 static members
-    (KIP-345); 8 a reason (KIP-800).
+    Version 1 adds a rebalance timeout of its own; 4 requires a rejoin with the assigned member id (KIP-394); 5 static
+    members (KIP-345); 8 a reason (KIP-800).
     """
 
     group_id: str = string()

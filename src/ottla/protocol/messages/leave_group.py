@@ -12,7 +12,7 @@ class MemberIdentity(Struct):
 
 
 class LeaveGroupRequest(Message, key=13, versions="0-5", flexible="4+"):
-    """Who leaves. Version 3 takes several members, also static ones (KIP-345); 5 adds reasons (KIP-800)."""
+    """Leaving members. Version 3 accepts several members, also static ones (KIP-345); 5 adds reasons (KIP-800)."""
 
     group_id: str = string()
     member_id: str = string("0-2")
@@ -26,7 +26,7 @@ class MemberResponse(Struct):
 
 
 class LeaveGroupResponse(Message, key=13, versions="0-5", flexible="4+"):
-    """What became of it. Version 1 adds the throttle time; 3 answers for each member."""
+    """The result. Version 1 adds the throttle time; 3 results for each member."""
 
     throttle_time_ms: int = int32("1+", ignorable=True)
     error_code: int = int16()

@@ -6,7 +6,7 @@ from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, st
 
 
 class ListConfigResourcesRequest(Message, key=74, versions="0-1", flexible="0+"):
-    """Types to list. Version 0 knows client metrics only (KIP-714)."""
+    """Types to list. Version 0 lists client metrics only (KIP-714)."""
 
     resource_types: list[int] = array(int8, "1+")
 

@@ -1,4 +1,4 @@
-"""ListPartitionReassignments: which moves are under way (KIP-455; API key 46)."""
+"""ListPartitionReassignments: list reassignments in progress (KIP-455; API key 46)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class ListPartitionReassignmentsTopics(Struct):
 
 
 class ListPartitionReassignmentsRequest(Message, key=46, versions="0", flexible="0+"):
-    """Partitions to look for; null means all."""
+    """Partitions to describe; null means all."""
 
     timeout_ms: int = int32(default=60000)
     topics: list[ListPartitionReassignmentsTopics] | None = array(

@@ -1,4 +1,4 @@
-"""OffsetDelete: forget committed offsets (KIP-496; API key 47)."""
+"""OffsetDelete: delete committed offsets (KIP-496; API key 47)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class OffsetDeleteRequestTopic(Struct):
 
 
 class OffsetDeleteRequest(Message, key=47, versions="0"):
-    """Partitions whose offsets a group shall forget. It has no flexible version."""
+    """Partitions whose offsets to delete. It has no flexible version."""
 
     group_id: str = string()
     topics: list[OffsetDeleteRequestTopic] = array(OffsetDeleteRequestTopic)
@@ -32,7 +32,7 @@ class OffsetDeleteResponseTopic(Struct):
 
 
 class OffsetDeleteResponse(Message, key=47, versions="0"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     error_code: int = int16()
     throttle_time_ms: int = int32()

@@ -1,4 +1,4 @@
-"""OffsetFetch: how far consumer groups have read (API key 9)."""
+"""OffsetFetch: fetch the committed offsets of groups (API key 9)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class OffsetFetchRequest(Message, key=9, versions="1-10", flexible="6+"):
     """Partitions to look up; null asks for all that the group has.
 
     Version 2 allows null; 7 asks to wait for open transactions (KIP-447); 8 asks for several groups at once (KIP-709);
-    9 adds the member that asks (KIP-848); 10 names topics by id.
+    9 adds the member id and epoch (KIP-848); 10 names topics by id.
     """
 
     group_id: str = string("1-7")
@@ -72,8 +72,8 @@ class OffsetFetchResponseGroup(Struct):
 class OffsetFetchResponse(Message, key=9, versions="1-10", flexible="6+"):
     """Committed offsets with their metadata.
 
-    Version 2 adds an error for the whole answer; 3 the throttle time; 5 leader epochs; 8 answers for several groups; 10
-    names topics by id.
+    Version 2 adds a top-level error code; 3 the throttle time; 5 leader epochs; 8 results for several groups; 10 names
+    topics by id.
     """
 
     throttle_time_ms: int = int32("3+", ignorable=True)

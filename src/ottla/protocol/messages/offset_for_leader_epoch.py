@@ -17,8 +17,8 @@ class OffsetForLeaderTopic(Struct):
 
 
 class OffsetForLeaderEpochRequest(Message, key=23, versions="2-4", flexible="4+"):
-    """Epochs to look up, so that a client can find where its log parts from the leader's. Version 3 tells replicas
-    apart.
+    """Epochs to look up, so that a client can find where its log diverges from the leader's. Version 3 adds the replica
+    id.
     """
 
     replica_id: int = int32("3+", default=-2, ignorable=True)
@@ -38,7 +38,7 @@ class OffsetForLeaderTopicResult(Struct):
 
 
 class OffsetForLeaderEpochResponse(Message, key=23, versions="2-4", flexible="4+"):
-    """The end offset of the largest epoch that is not above the asked one."""
+    """The end offset of the largest epoch that is not above the requested one."""
 
     throttle_time_ms: int = int32()
     topics: list[OffsetForLeaderTopicResult] = array(OffsetForLeaderTopicResult)

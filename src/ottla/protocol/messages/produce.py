@@ -17,12 +17,11 @@ class TopicProduceData(Struct):
 
 
 class ProduceRequest(Message, key=0, versions="3-13", flexible="9+"):
-    """Record batches for partitions, as the producer packed them.
+    """Record batches for partitions, as the producer encoded them.
 
-    `acks` is 0 (no answer), 1 (the leader has it) or -1 (it is as durable as the topic asks). Versions up to 2, with
-    older record formats, are gone; they are announced all the same, since librdkafka looks for them. Version 9 is
-    flexible; 12 marks clients that add partitions to transactions by producing (KIP-890); 13 names topics by id
-    (KIP-516).
+    `acks` is 0 (no response), 1 (the leader) or -1 (all in-sync replicas). Versions up to 2, with older record formats,
+    were removed; they are still advertised, since librdkafka looks for them. Version 9 is flexible; 12 marks clients
+    that add partitions to transactions by producing (KIP-890); 13 names topics by id (KIP-516).
     """
 
     transactional_id: str | None = string(nullable="0+", default=None)
@@ -66,10 +65,10 @@ class NodeEndpoint(Struct):
 
 
 class ProduceResponse(Message, key=0, versions="3-13", flexible="9+"):
-    """Where each partition's records were put, or why not.
+    """The base offset or error for each partition.
 
-    Version 5 adds the log's start; 8 errors of single records and a text (KIP-467); 10 the present leader where the
-    asked broker is none, with its address (KIP-951); 13 names topics by id.
+    Version 5 adds the log start offset; 8 errors of single records and an error message (KIP-467); 10 the current
+    leader if this broker is not, with its address (KIP-951); 13 names topics by id.
     """
 
     responses: list[TopicProduceResponse] = array(TopicProduceResponse)

@@ -16,7 +16,7 @@ class PushTelemetryRequest(Message, key=72, versions="0", flexible="0+"):
 
 
 class PushTelemetryResponse(Message, key=72, versions="0", flexible="0+"):
-    """Whether they were taken."""
+    """Whether they were accepted."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

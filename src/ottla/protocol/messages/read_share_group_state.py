@@ -16,7 +16,7 @@ class ReadStateData(Struct):
 
 
 class ReadShareGroupStateRequest(Message, key=84, versions="0", flexible="0+"):
-    """Partitions and the leader epoch of who asks, sent between brokers."""
+    """Partitions and the sender's leader epoch, sent between brokers."""
 
     group_id: str = string()
     topics: list[ReadStateData] = array(ReadStateData)

@@ -16,7 +16,7 @@ class ReadStateSummaryData(Struct):
 
 
 class ReadShareGroupStateSummaryRequest(Message, key=87, versions="0-1", flexible="0+"):
-    """Partitions and the leader epoch of who asks, sent between brokers."""
+    """Partitions and the sender's leader epoch, sent between brokers."""
 
     group_id: str = string()
     topics: list[ReadStateSummaryData] = array(ReadStateSummaryData)

@@ -1,4 +1,4 @@
-"""RemoveRaftVoter: take a controller's vote (KIP-853; API key 81)."""
+"""RemoveRaftVoter: remove a voter from the metadata quorum (KIP-853; API key 81)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class RemoveRaftVoterRequest(Message, key=81, versions="0", flexible="0+"):
 
 
 class RemoveRaftVoterResponse(Message, key=81, versions="0", flexible="0+"):
-    """What became of it."""
+    """The result."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

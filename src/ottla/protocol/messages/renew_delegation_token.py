@@ -1,4 +1,4 @@
-"""RenewDelegationToken: let a token live longer (API key 39)."""
+"""RenewDelegationToken: extend a delegation token's lifetime (API key 39)."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from ottla.protocol.schema import Message, int16, int32, int64, octets
 
 
 class RenewDelegationTokenRequest(Message, key=39, versions="1-2", flexible="2+"):
-    """The token's secret and by how much."""
+    """The token's HMAC and renewal period."""
 
     hmac: bytes = octets()
     renew_period_ms: int = int64()
 
 
 class RenewDelegationTokenResponse(Message, key=39, versions="1-2", flexible="2+"):
-    """When it expires now."""
+    """The new expiry time."""
 
     error_code: int = int16()
     expiry_timestamp_ms: int = int64()

@@ -1,4 +1,4 @@
-"""ShareAcknowledge: tell what became of acquired records (KIP-932; API key 79)."""
+"""ShareAcknowledge: acknowledge acquired records (KIP-932; API key 79)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class NodeEndpoint(Struct):
 
 
 class ShareAcknowledgeResponse(Message, key=79, versions="1-2", flexible="1+"):
-    """What became of each partition's acknowledgements. Version 2 adds how long locks last."""
+    """The result for each partition's acknowledgements. Version 2 adds how long locks last."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -1,4 +1,4 @@
-"""ShareGroupHeartbeat: all that a member of a share group says (KIP-932; API key 76)."""
+"""ShareGroupHeartbeat: join, stay in or leave a share group (KIP-932; API key 76)."""
 
 from __future__ import annotations
 

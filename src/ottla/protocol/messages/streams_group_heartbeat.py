@@ -1,4 +1,4 @@
-"""StreamsGroupHeartbeat: all that a member of a streams group says (KIP-1071; API key 88)."""
+"""StreamsGroupHeartbeat: join, stay in or leave a streams group (KIP-1071; API key 88)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class TaskOffset(Struct):
 
 class StreamsGroupHeartbeatRequest(Message, key=88, versions="0-1", flexible="0+"):
     """A member joins (epoch 0, with its topology), reports its tasks, or leaves (epoch -1). Null means unchanged.
-    Version 1 stands for a changed answer.
+    Version 1 changes only the response.
     """
 
     group_id: str = string()
@@ -95,8 +95,8 @@ class EndpointToPartitions(Struct):
 
 
 class StreamsGroupHeartbeatResponse(Message, key=88, versions="0-1", flexible="0+"):
-    """The member's tasks, where they changed, and what is wrong with the group. Version 1 gives the acceptable lag a
-    place of its own and can ask for the topology's description.
+    """The member's tasks, if changed, and the group's status. Version 1 gives the acceptable lag its own field and can
+    ask for the topology's description.
     """
 
     throttle_time_ms: int = int32()

@@ -1,4 +1,4 @@
-"""StreamsGroupTopologyDescriptionUpdate: a member describes its topology for people to see (API key 93)."""
+"""StreamsGroupTopologyDescriptionUpdate: upload a human-readable topology description (API key 93)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class StreamsGroupTopologyDescriptionUpdateRequest(Message, key=93, versions="0"
 
 
 class StreamsGroupTopologyDescriptionUpdateResponse(Message, key=93, versions="0", flexible="0+"):
-    """Whether the description was taken."""
+    """Whether the description was accepted."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

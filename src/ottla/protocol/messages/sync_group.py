@@ -1,4 +1,4 @@
-"""SyncGroup: hand out and receive the assignment of a generation (API key 14)."""
+"""SyncGroup: distribute a generation's assignment (API key 14)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class SyncGroupRequestAssignment(Struct):
 
 
 class SyncGroupRequest(Message, key=14, versions="0-5", flexible="4+"):
-    """The leader brings everybody's assignment, the others nothing. Version 3 adds static members; 5 the protocol
+    """The leader sends all assignments; other members send none. Version 3 adds static members; 5 the protocol
     (KIP-559).
     """
 

@@ -19,9 +19,9 @@ class TxnOffsetCommitRequestTopic(Struct):
 
 
 class TxnOffsetCommitRequest(Message, key=28, versions="0-6", flexible="3+"):
-    """Offsets that count when the transaction commits.
+    """Offsets that take effect when the transaction commits.
 
-    Version 2 adds leader epochs; 3 the member, so that a left-over producer is noticed (KIP-447); 5 marks clients of
+    Version 2 adds leader epochs; 3 the member, so that a zombie producer is fenced (KIP-447); 5 marks clients of
     KIP-890; 6 names topics by id.
     """
 
@@ -47,7 +47,7 @@ class TxnOffsetCommitResponseTopic(Struct):
 
 
 class TxnOffsetCommitResponse(Message, key=28, versions="0-6", flexible="3+"):
-    """What became of each partition's offset. Version 6 names topics by id."""
+    """The result for each partition's offset. Version 6 names topics by id."""
 
     throttle_time_ms: int = int32()
     topics: list[TxnOffsetCommitResponseTopic] = array(TxnOffsetCommitResponseTopic)

@@ -1,4 +1,4 @@
-"""UnregisterBroker: forget a broker that will not come back (API key 64)."""
+"""UnregisterBroker: remove a broker's registration (API key 64)."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from ottla.protocol.schema import Message, int16, int32, string
 
 
 class UnregisterBrokerRequest(Message, key=64, versions="0", flexible="0+"):
-    """The broker to forget."""
+    """The broker to unregister."""
 
     broker_id: int = int32()
 
 
 class UnregisterBrokerResponse(Message, key=64, versions="0", flexible="0+"):
-    """What became of it."""
+    """The result."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -1,4 +1,4 @@
-"""UnregisterController: forget a controller that will not come back (API key 94)."""
+"""UnregisterController: remove a controller's registration (API key 94)."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from ottla.protocol.schema import Message, int16, int32, string
 
 
 class UnregisterControllerRequest(Message, key=94, versions="0", flexible="0+"):
-    """The controller to forget."""
+    """The controller to unregister."""
 
     controller_id: int = int32()
 
 
 class UnregisterControllerResponse(Message, key=94, versions="0", flexible="0+"):
-    """What became of it."""
+    """The result."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

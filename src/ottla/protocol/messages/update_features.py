@@ -27,7 +27,7 @@ class UpdatableFeatureResult(Struct):
 
 
 class UpdateFeaturesResponse(Message, key=57, versions="0-2", flexible="0+"):
-    """What became of it, as a whole since version 2."""
+    """The result; per feature before version 2."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

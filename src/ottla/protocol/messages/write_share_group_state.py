@@ -45,6 +45,6 @@ class WriteStateResult(Struct):
 
 
 class WriteShareGroupStateResponse(Message, key=85, versions="0-1", flexible="0+"):
-    """What became of each partition."""
+    """The result for each partition."""
 
     results: list[WriteStateResult] = array(WriteStateResult)
