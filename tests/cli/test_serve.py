@@ -61,7 +61,7 @@ def test_a_start_imports_nothing_that_it_has_no_use_for(tmp_path: Path) -> None:
         "ottla.config.alter",
         "ottla.config.describe",
         "ottla.config.documentation",
-        "ottla.dialects.jafka.dialect",
+        "ottla.dialects.jafka.session",
         "ottla.storage.cleanup.cleaner",
         "ottla.storage.cleanup.retention",
         "random",

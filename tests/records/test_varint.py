@@ -9,10 +9,8 @@ from librt.strings import BytesWriter
 
 from ottla.records.varint import (
     VarintError,
-    read_unsigned_varint,
     read_varint,
     read_varlong,
-    unsigned_varint_size,
     varint_size,
     write_unsigned_varint,
     write_varint,
@@ -40,13 +38,12 @@ def test_numbers_have_the_bytes_that_kafka_gives_them() -> None:
         elif row["kind"] == "unsignedVarint":
             unsigned, out = value & 0xFFFFFFFF, BytesWriter()
             write_unsigned_varint(out, unsigned)
-            assert (out.getvalue(), read_unsigned_varint(data, 0)) == (data, (unsigned, len(data))), row
-            assert unsigned_varint_size(unsigned) == int(row["size"]), row
+            assert out.getvalue() == data, row
 
 
 @pytest.mark.parametrize(
     ("column", "read"),
-    [("readVarint", read_varint), ("readVarlong", read_varlong), ("readUnsignedVarint", read_unsigned_varint)],
+    [("readVarint", read_varint), ("readVarlong", read_varlong)],
 )
 def test_odd_bytes_read_as_kafka_reads_them(column: str, read: object) -> None:
     assert callable(read)
@@ -56,7 +53,7 @@ def test_odd_bytes_read_as_kafka_reads_them(column: str, read: object) -> None:
             with pytest.raises(ERRORS[expected]):
                 read(data, 0)
             continue
-        value = int(expected) & 0xFFFFFFFF if read is read_unsigned_varint else int(expected)
+        value = int(expected)
         assert read(data, 0) == (value, int(row[f"{column}_used"])), row
 
 

@@ -1,12 +1,10 @@
-"""The wire's plain types: a `Reader` over one message's bytes and a `Writer` that makes them.
+"""`Reader` and `Writer` for the protocol's primitive types.
 
-Kafka's leniencies are kept exactly. Varints of up to 5 bytes are taken also when not minimal, and their bits above 32
-are dropped. A negative length is null where the field may be null, and damage elsewhere. Non-zero is true. Bytes that
-are not UTF-8 are replaced. Every claimed length or count is compared with the bytes that are left before anything is
-made for it.
+The reader is exactly as lenient as Kafka: varints of up to 5 bytes need not be minimal and lose bits above 32, any
+negative length is null in a nullable field, non-zero is true, and invalid UTF-8 is replaced. Lengths and counts are
+checked against the remaining bytes before allocating.
 
-Reading too far raises `IndexError` here, which `codec` turns into `DecodeError` in one place: the common reads need no
-check of their own. Which field has which type is decided by the declarations; `plans` and `flat` call what is here.
+Reading past the end raises `IndexError`, which `codec` converts to `DecodeError`, so common reads need no bounds check.
 """
 
 from __future__ import annotations
@@ -37,35 +35,34 @@ MAX_VARINT_BYTES: Final = 5
 UUID_BYTES: Final = 16
 
 WINDOW_BYTES: Final = 4096
-"""How much of a large buffer is copied at a time where records, which are not read, are most of it."""
+"""How much is copied at a time from a large buffer that consists mostly of records."""
 LOW_WINDOW_BYTES: Final = 512
 WIDE_WINDOW_BYTES: Final = 256 * 1024
-"""The same for a message that is read in steps and has no records: no step copies all of a large one."""
+"""The window for incremental decoding without records, so that no step copies an entire large message."""
 LOW_WIDE_WINDOW_BYTES: Final = 2 * (MAX_STRING_BYTES + 1)
 
 
 class DecodeError(ValueError):
-    """Bytes that are not the message they are said to be."""
+    """The bytes are not a valid message."""
 
 
 class TooManyElements(DecodeError):
-    """A message whose arrays have more elements together than the reader was told to take."""
+    """A message's arrays together exceed the reader's element limit."""
 
 
 class EncodeError(ValueError):
-    """A message that has no form on the wire, for instance null in a field that cannot be null."""
+    """A message cannot be encoded, for example because a non-nullable field is null."""
 
 
 class Reader:
-    """A position in the bytes of one message.
+    """A cursor over one message.
 
-    Numbers are read from `data`, a copy of the buffer (or the buffer itself where that is bytes). With a window only so
-    many bytes are copied, and the next ones where fewer than `low_bytes` are left behind a records field, or at
-    `keep_ahead`: a large Produce request is then read without copying its records. A window that ends too early raises
-    `IndexError` like a buffer that does; `is_partial` tells them apart, and whoever decodes starts again without
-    windows.
+    Values are read from `data`, the buffer as `bytes`. With a window, only part of the buffer is copied, so that the
+    records of a large Produce request are not. The window advances when fewer than `low_bytes` remain after a records
+    field, or at `keep_ahead`. Reading past it raises `IndexError`; if `is_partial`, the caller retries without a
+    window.
 
-    `most_elements` is how many elements all arrays may have together, as each of them costs time and memory.
+    `most_elements` limits the elements of all arrays together, to bound time and memory.
     """
 
     def __init__(
@@ -95,7 +92,7 @@ class Reader:
             self.data = bytes(buffer)
 
     def move_window(self) -> None:
-        """Copy what comes next. `position` and `end` count from `origin`, where the copy begins."""
+        """Advance the window. `position` and `end` are relative to its `origin`."""
         self.origin += self.position
         self.end -= self.position
         self.position = 0
@@ -103,7 +100,7 @@ class Reader:
         self.data = bytes(memoryview(self.buffer)[self.origin : self.origin + self.window_bytes])
 
     def keep_ahead(self) -> None:
-        """Copy more, where there is more and little of it is left to be read in the window."""
+        """Advance the window if it is nearly consumed and more data follows."""
         if self.is_partial and self.position + self.low_bytes > len(self.data):
             self.move_window()
 
@@ -171,24 +168,24 @@ class Reader:
         return value - 0x100000000 if value >= 0x80000000 else value
 
     def nullable_length(self, compact: bool) -> i64:
-        """Return a claimed length or count; below zero for null. Compact ones are stored plus one."""
+        """Return a length or count, negative for null. Compact ones are stored plus one."""
         if not compact:
             return i64(self.int32())
         value = self.unsigned_varint() - 1
         return value - 0x100000000 if value >= 0x80000000 else value
 
     def length(self, compact: bool) -> i64:
-        """Return a claimed length or count. Raises `DecodeError` for null."""
+        """Return a length or count. Raises `DecodeError` for null."""
         value = self.nullable_length(compact)
         if value < 0:
             raise DecodeError("null, or a negative length, in a field that cannot be null")
         return value
 
     def take(self, size_bytes: i64) -> bytes:
-        """Return a copy of the next bytes. Raises `DecodeError` when there are not so many."""
+        """Return a copy of the next bytes. Raises `DecodeError` if too few remain."""
         start = self.position
         if size_bytes < 0 or size_bytes > self.end - start:
-            raise DecodeError(f"{size_bytes} bytes are claimed where {self.end - start} are left")
+            raise DecodeError(f"field length {size_bytes} exceeds the remaining {self.end - start} bytes")
         self.position = start + size_bytes
         if self.is_partial and self.position > len(self.data):
             raise IndexError("the window ends")
@@ -199,7 +196,7 @@ class Reader:
         if length < 0:
             return None
         if length > MAX_STRING_BYTES:
-            raise DecodeError(f"a string of {length} bytes")
+            raise DecodeError(f"a string of {length} bytes exceeds the limit of 32767")
         return self.take(length).decode("utf-8", "replace")
 
     def string(self, compact: bool) -> str:
@@ -223,9 +220,9 @@ class Reader:
         return self.view(self.length(compact))
 
     def view(self, size_bytes: i64) -> memoryview:
-        """Return a view of the next bytes. Raises `DecodeError` when there are not so many."""
+        """Return a view of the next bytes. Raises `DecodeError` if too few remain."""
         if size_bytes > self.end - self.position:
-            raise DecodeError(f"records of {size_bytes} bytes are claimed where {self.end - self.position} are left")
+            raise DecodeError(f"records length {size_bytes} exceeds the remaining {self.end - self.position} bytes")
         start = self.origin + self.position
         self.position += size_bytes
         self.keep_ahead()
@@ -234,15 +231,15 @@ class Reader:
         return whole[start : start + size_bytes]
 
     def nullable_count(self, compact: bool) -> i64:
-        """Return an array's count, below zero for null. Every element takes at least a byte, and so must be there.
+        """Return an array's count, negative for null.
 
-        Raises `DecodeError`, and `TooManyElements` where there are more than `most_elements` of all arrays.
+        Raises `DecodeError` if it exceeds the remaining bytes, and `TooManyElements` above the element limit.
         """
         count = self.nullable_length(compact)
         if count > self.end - self.position or count > MAX_ARRAY_COUNT:
-            raise DecodeError(f"{count} elements are claimed where {self.end - self.position} bytes are left")
+            raise DecodeError(f"array of {count} elements exceeds the remaining {self.end - self.position} bytes")
         if count > self.room:
-            raise TooManyElements(f"{count} more elements are too many")
+            raise TooManyElements(f"array of {count} elements exceeds the message's element limit")
         self.room -= max(count, 0)
         return count
 
@@ -255,18 +252,18 @@ class Reader:
     def tag_count(self) -> i64:
         count = self.varint_int32()
         if count < 0 or count > MAX_TAG_COUNT:
-            raise DecodeError(f"{count} tagged fields")
+            raise DecodeError(f"invalid number of tagged fields: {count}")
         return count
 
     def skip_tags(self) -> None:
-        """Pass over tagged fields, none of which is known."""
+        """Skip all tagged fields."""
         for _ in range(self.tag_count()):
             self.varint_int32()
             self.take(self.varint_int32())
 
 
 class Writer:
-    """Bytes in the making: merged where they are ours, with records between them as they came."""
+    """Encodes fields into merged buffers, with uncopied records between them."""
 
     def __init__(self) -> None:
         self.merged = BytesWriter()
@@ -297,7 +294,7 @@ class Writer:
 
     def int8(self, value: i64) -> None:
         if value < -0x80 or value > 0x7F:
-            raise EncodeError(f"{value} is no int8")
+            raise EncodeError(f"{value} is out of range for int8")
         self.merged.append(int(value & 0xFF))
 
     def int16(self, value: i16) -> None:
@@ -305,7 +302,7 @@ class Writer:
 
     def uint16(self, value: i32) -> None:
         if value < 0 or value > 0xFFFF:
-            raise EncodeError(f"{value} is no uint16")
+            raise EncodeError(f"{value} is out of range for uint16")
         write_i16_be(self.merged, i16(value - 0x10000 if value > 0x7FFF else value))
 
     def int32(self, value: i32) -> None:
@@ -313,7 +310,7 @@ class Writer:
 
     def uint32(self, value: i64) -> None:
         if value < 0 or value > 0xFFFFFFFF:
-            raise EncodeError(f"{value} is no uint32")
+            raise EncodeError(f"{value} is out of range for uint32")
         write_i32_be(self.merged, i32(value - 0x100000000 if value > 0x7FFFFFFF else value))
 
     def int64(self, value: i64) -> None:
@@ -324,7 +321,7 @@ class Writer:
 
     def uuid(self, value: bytes) -> None:
         if len(value) != UUID_BYTES:
-            raise EncodeError(f"a uuid of {len(value)} bytes")
+            raise EncodeError(f"invalid uuid of {len(value)} bytes (expected 16)")
         self.merged.write(value)
 
     def unsigned_varint(self, value: i64) -> None:
@@ -356,7 +353,7 @@ class Writer:
         encoded = value.encode("utf-8")
         size_bytes: i64 = len(encoded)
         if size_bytes > MAX_STRING_BYTES:
-            raise EncodeError(f"a string of {size_bytes} bytes")
+            raise EncodeError(f"a string of {size_bytes} bytes exceeds the limit of 32767")
         if compact:
             self.unsigned_varint(size_bytes + 1)
         else:
@@ -402,14 +399,14 @@ class Writer:
             self.length(len(value), compact)
 
     def tag(self, tag: int, content: bytes) -> None:
-        """Write one tagged field, whose number of bytes stands before its content."""
+        """Write one tagged field: tag, size and content."""
         self.unsigned_varint(tag)
         self.unsigned_varint(len(content))
         self.merged.write(content)
 
 
 def records_size_bytes(value: Records) -> int:
-    """Return how many bytes record batches have together, however they are held."""
+    """Return the total size of record batches in any representation."""
     if isinstance(value, (bytes, memoryview)):
         return part_size_bytes(value)
     size_bytes = 0

@@ -9,12 +9,12 @@
         acks: int = int16()
         topic_data: list[TopicProduceData] = array(TopicProduceData)
 
-A field stands in wire order. Its specifier (`int32`, `string`, `array`, ...) names the wire type; what is left out has
+Fields are in wire order. A specifier (`int32`, `string`, `array`, ...) names the wire type; what is left out has
 Kafka's default: present in every version of the struct, not nullable, not tagged, zero or empty. Ranges are written as
 in Kafka's own definitions: `"3+"`, `"0-2"`, `"4"`, `"6-8,10+"`. A struct never has versions that its parent lacks.
 
 Instances are slotted, take fields by keyword only, compare by value, and keep unknown tagged fields in `unknown_tags`.
-A type checker sees dataclasses. This file decides how declarations look; `codec` decides what becomes of them.
+A type checker sees dataclasses. `codec` encodes and decodes them.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ ZERO_UUID: Final = bytes(16)
 NO_TAG: Final = -1
 UNBOUNDED: Final = 1 << 16
 OWN: Final = object()
-"""Default of a field that is an empty list or a struct of defaults, made anew for every instance."""
+"""Marks a default (an empty list or a default struct) that is created per instance."""
 
 
 class Span(Protocol):
-    """Bytes that are somewhere else, for instance in a file; the codec only needs to know how many."""
+    """Bytes held elsewhere, such as in a file; the codec needs only their size."""
 
     @property
     def size_bytes(self) -> int: ...
@@ -53,7 +53,7 @@ class UnknownTag(NamedTuple):
 
 
 class Versions:
-    """A set of versions, as ranges that both ends belong to."""
+    """A set of versions, as inclusive ranges."""
 
     __slots__ = ("ranges",)
 
@@ -87,7 +87,7 @@ NO_VERSIONS: Final = Versions("1-0")
 
 
 class Field:
-    """How one field stands on the wire. `type` is the wire type, or "struct" or "array" of what `of` names."""
+    """A field's wire format. `type` is a primitive type, or "struct" or "array" with the element type in `of`."""
 
     __slots__ = (
         "_not_compact",
@@ -145,11 +145,11 @@ class Field:
 
     @property
     def makes_default(self) -> bool:
-        """Whether every instance needs a default of its own, which can then be changed in place."""
+        """Whether the default is mutable, so that each instance needs its own."""
         return self.default is OWN
 
     def new_default(self) -> object:
-        """The value of a new instance; lists and structs are made anew."""
+        """Return the default value; lists and structs are new objects."""
         if self.default is not OWN:
             return self.default
         return [] if self.type == "array" else cast("StructType", self.of)()

@@ -15,19 +15,10 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 MAX_VARINT_BYTES: Final = 5
-MAX_VARLONG_BYTES: Final = 10
 
 
 class VarintError(ValueError):
     """A number with more bytes than its type can have."""
-
-
-def read_unsigned_varint(data: bytes, position: i64) -> tuple[i64, i64]:
-    """Return the 32 bits (0 to 2^32 - 1) at `position`, and the position after them."""
-    byte: i64 = data[position]
-    if byte < 0x80:
-        return byte, position + 1
-    return _read_long_varint(data, position)
 
 
 def read_varint(data: bytes, position: i64) -> tuple[i64, i64]:
@@ -93,16 +84,6 @@ def varint_size(value: i64) -> i64:
     while magnitude > 0:
         size += 1
         magnitude >>= 7
-    return size
-
-
-def unsigned_varint_size(value: i64) -> i64:
-    """Number of bytes that a number from 0 to 2^63 - 1 takes."""
-    size: i64 = 1
-    value >>= 7
-    while value > 0:
-        size += 1
-        value >>= 7
     return size
 
 

@@ -39,8 +39,6 @@ def test_file_and_answers_agree_with_kafka(tmp_path: Path, case: dict[str, Any])
     assert FILES.read(epochs.path).decode() == case["text"]
     for asked, epoch, end_offset in case["endOffsetFor"]:
         assert epochs.end_offset_for(asked, LOG_END_OFFSET) == (epoch, end_offset), asked
-    for offset, epoch in case["epochForOffset"]:
-        assert epochs.find_epoch_for_offset(offset) == epoch, offset
 
 
 @pytest.mark.parametrize("case", of_kind("leaderEpochAssign"), ids=lambda case: case["id"])

@@ -67,15 +67,6 @@ class LeaderEpochs:
             found = entry.epoch
         return EpochEndOffset(NO_LEADER_EPOCH, NO_OFFSET)
 
-    def find_epoch_for_offset(self, offset: int) -> int | None:
-        """Return the epoch in which `offset` was or would be appended; None below the first entry."""
-        found: int | None = None
-        for entry in self._entries:
-            if entry.start_offset > offset:
-                break
-            found = entry.epoch
-        return found
-
     def truncate_from_end(self, end_offset: int) -> None:
         """Remove epochs that begin at or above the new log end offset."""
         kept = [entry for entry in self._entries if entry.start_offset < end_offset]

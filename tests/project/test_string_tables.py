@@ -1,0 +1,59 @@
+"""Modules that are named in strings exist. Neither mypy nor an import notices when one of them moves."""
+
+import ast
+import re
+from importlib import import_module
+from pkgutil import resolve_name
+
+from ottla.broker.admin.loggers import ALIASES
+from ottla.cli.registry import COMMANDS
+from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.dialects.kafka.router import HANDLERS
+from ottla.protocol.apis import API
+from tests.support.pages import ROOT
+
+PACKAGE = ROOT / "src/ottla"
+TOP_LEVEL = "|".join(path.stem for path in PACKAGE.iterdir())
+DOTTED_NAME = re.compile(rf"ottla\.({TOP_LEVEL})(\.\w+)*")
+
+
+def unresolved(names):
+    assert names
+    missing = []
+    for name in sorted(names):
+        try:
+            resolve_name(name)
+        except (ImportError, AttributeError):
+            missing.append(name)
+    return missing
+
+
+def test_dotted_names_in_the_source_and_in_lists_of_unwanted_imports():
+    names, loggers = set(), set(ALIASES)
+    tests = [path for path in (ROOT / "tests").rglob("*.py") if "sys.modules" in path.read_text()]
+    for path in [*PACKAGE.rglob("*.py"), *(ROOT / "benchmarks").rglob("*.py"), *tests]:
+        text = path.read_text()
+        if '"ottla.' in text:
+            loggers.update(re.findall(r'(?:getLogger\(|LOGGER\w*: Final = )"([\w.]+)"', text))
+            constants = (str(node.value) for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Constant))
+            names.update(filter(DOTTED_NAME.fullmatch, constants))
+    assert unresolved(names - loggers - set(BROKER_SETTINGS)) == []
+
+
+def test_lazy_exports():
+    packages = [".".join(path.parent.relative_to(PACKAGE.parent).parts) for path in PACKAGE.rglob("__init__.py")]
+    names = [f"{package}:{name}" for package in packages for name in getattr(import_module(package), "__all__", ())]
+    assert unresolved(names) == []
+
+
+def test_commands_handlers_and_messages():
+    assert unresolved([f"{entry.module}:{entry.attribute}" for entry in COMMANDS.values()]) == []
+    assert unresolved([f"ottla.dialects.kafka.handlers.{name}" for name in HANDLERS.values()]) == []
+    assert (
+        unresolved([f"{api.module}:{api.name}{kind}" for api in API.values() for kind in ("Request", "Response")]) == []
+    )
+
+
+def test_entry_points_and_import_contracts():
+    """import-linter accepts a forbidden module that does not exist. Layers in parentheses are optional."""
+    assert unresolved(re.findall(r'(?<=[" ])ottla(?:[.:]\w+)+', (ROOT / "pyproject.toml").read_text())) == []
