@@ -53,8 +53,7 @@ COMPILED: Final = (
     "storage/manager.py",
     "storage/partitions/registry.py",
     "broker/broker.py",
-    "broker/fetch/fetch_sessions.py",
-    "broker/fetch/reader.py",
+    "broker/fetch/*.py",
     "broker/partition.py",
     "broker/runtime/async_fsync.py",
     "broker/runtime/loop.py",
@@ -66,7 +65,9 @@ COMPILED: Final = (
     "dialects/kafka/errors.py",
     "dialects/kafka/session.py",
     "dialects/kafka/handlers/fetch.py",
+    "dialects/kafka/handlers/fetch_encoding.py",
     "dialects/kafka/handlers/produce.py",
+    "dialects/kafka/handlers/produce_fast_path.py",
 )
 
 BUILDING_COMMANDS: Final = {"build", "build_ext", "bdist_wheel", "install"}

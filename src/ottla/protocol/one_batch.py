@@ -118,9 +118,9 @@ class OneBatch:
         )
 
     def write_response(
-        self, out: BytesWriter, base_offset: i64, log_append_time_ms: i64, log_start_offset: i64
+        self, out: BytesWriter, base_offset: i64, log_append_time_ms: i64, log_start_offset: i64, error_code: int = 0
     ) -> None:
-        """Append the whole frame that says that the batch was appended."""
+        """Append the response frame."""
         version = self.api_version
         is_flexible = version >= FLEXIBLE_FROM
         write_i32_be(out, i32(self._answer_bytes()))
@@ -135,7 +135,7 @@ class OneBatch:
         else:
             write_i32_be(out, 1)
         write_i32_be(out, i32(self.partition))
-        write_i16_be(out, 0)
+        write_i16_be(out, error_code)
         write_i64_be(out, base_offset)
         write_i64_be(out, log_append_time_ms)
         if version >= LOG_START_FROM:

@@ -13,6 +13,8 @@ from typing import Any
 import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
+from ottla.dialects.kafka.admission import Interceptor
+from ottla.errors import KafkaStorageError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import SCRATCH_BYTES
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
@@ -20,6 +22,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.dialects.kafka.test_session import Conversation
+from tests.storage.harness import ManualOffload
 
 TOPICS = (
     ("plain", ()),
@@ -35,9 +38,10 @@ TOPIC_ID_FROM = 13
 class Side:
     """A broker and a connection to it."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, policy: str) -> None:
         self.directory = directory
-        bench = Bench(directory)
+        self.disk = ManualOffload()
+        bench = Bench(directory, self.disk if policy == "fsync" else None)
         bench.controller.create_topics([NewTopic(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
         self.talk = Conversation(bench)
         self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := bench.broker.find_topic(topic))}
@@ -53,6 +57,7 @@ class Side:
 
     def rows(self) -> list[tuple[Any, ...]]:
         """What was answered since the last call, without ids, which differ from side to side."""
+        self.disk.run_all()
         rows = []
         for answer in self.talk.answers():
             assert isinstance(answer.message, ProduceResponse)
@@ -106,8 +111,8 @@ def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[int, 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_both_ways_answer_and_append_alike(tmp_path: Path, seed: int) -> None:
-    random = Random(seed)
-    usual, general = Side(tmp_path / "usual"), Side(tmp_path / "general")
+    random, policy = Random(seed), "os" if seed % 3 else "fsync"
+    usual, general = Side(tmp_path / "usual", policy), Side(tmp_path / "general", policy)
     next_sequence: dict[int, int] = {}
     stream = bytearray()
     expected: list[tuple[Any, ...]] = []
@@ -121,8 +126,42 @@ def test_both_ways_answer_and_append_alike(tmp_path: Path, seed: int) -> None:
         size_bytes = random.choice((3, 100, 5_000, 100_000, 1_000_000))
         usual.talk.send(bytes(stream[:size_bytes]))
         del stream[:size_bytes]
+        if random.random() < 0.3:
+            usual.disk.run_all()
 
     assert usual.rows() == expected
     assert not usual.talk.channel.is_closed
     assert usual.logs() == general.logs()
     assert sum("error_code=0" in row[2] for row in expected) > 50, "many were taken"
+
+
+class PathCounter(Interceptor):
+    fast_requests = 0
+
+    def allows_fast_path(self, context):
+        return True
+
+    def on_fast_path(self, context, requests, request_bytes, seconds):
+        self.fast_requests += requests
+
+
+@pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.parametrize("flush_fails", [False, True])
+def test_the_fast_path_responds_after_the_flush_and_reports_its_failure(tmp_path, acks, flush_fails):
+    builder = BatchBuilder()
+    builder.append(1_750_000_000_000, None, b"value")
+    results = []
+    for fast_requests, mark in [(4, bytes), (0, tagged)]:
+        side, counter = Side(tmp_path / str(fast_requests), "fsync"), PathCounter()
+        side.talk.session._admission.attach(counter)
+        side.disk.run_all()
+        for _ in range(2):
+            side.talk.send(b"".join(mark(side.frame(9, acks, "plain", 0, bytes(builder.build()))) for _ in range(2)))
+        side.disk.run_loop()
+        assert (side.talk.answers(), counter.fast_requests) == ([], fast_requests)
+        if flush_fails:
+            side.disk.work.popleft()[1](OSError("the disk failed"))
+        results.append(side.rows())
+
+    assert results[0] == results[1]
+    assert [f"error_code={KafkaStorageError.code}" in row for _, _, row in results[0]] == [flush_fails] * 4

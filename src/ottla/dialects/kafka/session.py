@@ -15,13 +15,13 @@ import logging
 from collections import deque
 from collections.abc import Generator, Sequence
 from functools import partial
-from typing import Final, NamedTuple, cast
+from typing import Final, cast, final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Timer
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS, handle_fast_path
+from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
 from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.session import Channel, Part
@@ -50,14 +50,21 @@ AT_ONCE_BYTES: Final = 1024 * 1024
 MOST_ELEMENTS: Final = 1_000_000
 """The limit on array elements in one request: each takes a few hundred bytes while it is handled."""
 
+_FAST_PATH_HEADER: Final = RequestHeader(int(ApiKey.PRODUCE), -1, -1, None)
+
 _log = logging.getLogger(__name__)
 
 
-class Slot(NamedTuple):
-    """A response's position in request order."""
+@final
+class Slot:
+    """The position in request order of one response, or of the responses to a fast-path run."""
 
-    exchange: Exchange
-    deferred: DeferredResponse
+    __slots__ = ("deferred", "exchange", "extra_requests")
+
+    def __init__(self, exchange: Exchange, deferred: DeferredResponse, extra_requests: int = 0) -> None:
+        self.exchange = exchange
+        self.deferred = deferred
+        self.extra_requests = extra_requests
 
 
 class KafkaSession:
@@ -68,6 +75,8 @@ class KafkaSession:
         "_channel",
         "_context",
         "_delay",
+        "_extra_requests",
+        "_fast_exchange",
         "_is_advancing",
         "_is_closed",
         "_is_exclusive",
@@ -93,6 +102,8 @@ class KafkaSession:
         self._reader = reader
         self._out: list[Part] = []
         self._slots: deque[Slot] = deque()
+        self._extra_requests = 0  # of all slots, beyond the first request of each
+        self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
         self._parked: memoryview | None = None  # a frame that waits for all earlier responses
         self._time_slices = context.broker.time_slices
         self._is_yielding = False  # until the next event-loop iteration
@@ -155,7 +166,7 @@ class KafkaSession:
             or self._delay is not None
             or self._channel.is_congested
             or (self._parked is not None and bool(self._slots))
-            or len(self._slots) >= MAX_IN_FLIGHT
+            or len(self._slots) + self._extra_requests >= MAX_IN_FLIGHT
         )
 
     def _advance(self) -> None:
@@ -202,31 +213,43 @@ class KafkaSession:
         """Handle the next frames, or begin to. Returns their cost; 0 if no complete frame is buffered."""
         frame, self._parked = self._parked, None
         if frame is None:
-            if not self._slots:
-                handled, is_next_general = self._try_fast_path()
-                if not is_next_general:
-                    return handled
+            run = self._try_fast_path()
+            if run is not None:
+                self._respond_to_run(run)
+                if not run.was_interrupted:
+                    return run.count
             frame = self._reader.next_frame()
             if frame is None:
                 return 0
         self._handle_general(frame)
         return GENERAL_COST
 
-    def _try_fast_path(self) -> tuple[int, bool]:
+    def _try_fast_path(self) -> AppendedRun | None:
         admission, context, reader = self._admission, self._context, self._reader
-        if not admission.is_active:
-            return handle_fast_path(reader, context, self._out)
         pending_bytes = reader.pending_bytes
-        if not pending_bytes or not admission.allows_fast_path(context):
-            return 0, True
+        if not pending_bytes:
+            return None
+        max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._slots) - self._extra_requests)
+        if not admission.is_active:
+            return append_run(reader, context, max_requests)
+        if not admission.allows_fast_path(context):
+            return None
         clock = context.broker.clock
         started_at = clock.monotonic()
-        handled, is_next_general = handle_fast_path(reader, context, self._out)
-        if handled:
-            admission.on_fast_path(
-                context, handled, pending_bytes - reader.pending_bytes, clock.monotonic() - started_at
-            )
-        return handled, is_next_general
+        run = append_run(reader, context, max_requests)
+        if run is not None:
+            seconds = clock.monotonic() - started_at
+            admission.on_fast_path(context, run.count, pending_bytes - reader.pending_bytes, seconds)
+        return run
+
+    def _respond_to_run(self, run: AppendedRun) -> None:
+        if not self._slots and run.is_settled():
+            self._out.append(run.encode())
+            return
+        deferred = run.defer()
+        deferred.listen(self._settle)
+        self._slots.append(Slot(self._fast_exchange, deferred, run.count - 1))
+        self._extra_requests += run.count - 1
 
     def _handle_general(self, frame: memoryview) -> None:
         header, body_at = decode_request_header(frame)
@@ -410,6 +433,7 @@ class KafkaSession:
         slots = self._slots
         while slots and slots[0].deferred.is_complete and not slots[0].exchange.delay_seconds:
             slot = slots.popleft()
+            self._extra_requests -= slot.extra_requests
             self._send(slot.exchange, slot.deferred.response, slot.deferred.frame)
         if not slots:
             self._is_exclusive = False

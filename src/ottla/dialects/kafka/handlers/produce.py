@@ -1,15 +1,14 @@
-"""Produce v3 to v13: check, append, answer per partition.
+"""Produce v3 to v13, the general path: check and append each partition. See also `produce_fast_path`.
 
-Topics come by name up to v12 and by id from v13 on. Checks run in Kafka's order, since the first one that fails is what
-a client sees:
+Topics are identified by name up to v12 and by id from v13. Checks run in Kafka's order, because the client sees the
+first failure:
 
-1. the whole request: transactional batches need a transactional id;
-2. each partition: is it there, has its request one batch of the current format;
-3. acks; 4. internal topics; 5. what the log finds (`Broker.append`).
+1. The request: transactional batches need a transactional id.
+2. Each partition: it is authorized, exists and has exactly one batch in the current format.
+3. The acks value, then internal topics, then the log's validation (`Broker.append`).
 
-With acks=0 there is no answer; an error ends the connection, which is how such a producer learns of it. Both acks=1 and
-acks=all wait for the flush under `ottla.flush.policy=fsync`. A partition that is named twice counts once
-(`produce_repeats`).
+With acks=0 there is no response, and an error closes the connection. Under `ottla.flush.policy=fsync`, both acks=1 and
+acks=all wait for the flush. A partition that is listed twice is appended once (`produce_duplicates`).
 """
 
 from __future__ import annotations
@@ -18,16 +17,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, cast
 
-from librt.strings import BytesWriter
-
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Topic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection, error_code
-from ottla.dialects.kafka.handlers.produce_duplicates import OnceEach, is_sound
+from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
+from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS  # noqa: F401
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
-from ottla.dialects.session import Part
 from ottla.engine import Ticket
 from ottla.errors import (
     CorruptMessage,
@@ -50,7 +47,6 @@ from ottla.errors import (
     UnsupportedForMessageFormat,
 )
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
-from ottla.protocol.connection import FrameReader
 from ottla.protocol.flat.produce import (
     new_partition_produce_response,
     new_produce_response,
@@ -64,25 +60,22 @@ from ottla.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
-from ottla.protocol.one_batch import OneBatch, read_one_batch
 from ottla.records.validation import check_request, has_transactional_batch
 
 TOPIC_IDS_FROM_VERSION: Final = 13
 ZSTD_FROM_VERSION: Final = 7
 ABORTABLE_FROM_VERSION: Final = 11
-"""From here on a client knows TRANSACTION_ABORTABLE (KIP-890)."""
+"""From this version, clients understand TRANSACTION_ABORTABLE (KIP-890)."""
 
 ACKS_NONE: Final = 0
 ACKS_LEADER: Final = 1
 ACKS_ALL: Final = -1
 VALID_ACKS: Final = (ACKS_NONE, ACKS_LEADER, ACKS_ALL)
 
-LOOKED_AT_ONCE: Final = 256
-RUN_REQUESTS: Final = 16
-"""Requests whose batches go to the disk with one write, at most."""
+PARTITIONS_PER_STEP: Final = 256
 
 ADMIN_CLIENT_ID: Final = "__admin_client"
-"""Kafka lets this client id, and no other, write to internal topics."""
+"""The only client id that Kafka allows to write to internal topics."""
 
 WITHOUT_LOG_START: Final = (
     UnknownTopicOrPartition,
@@ -92,43 +85,54 @@ WITHOUT_LOG_START: Final = (
     CorruptMessage,
     KafkaStorageError,
 )
-"""Errors of an append that Kafka answers without the log's start."""
+"""Append errors for which Kafka omits the log start offset."""
 
-TOLD_WHY: Final = (PolicyViolation, UnsupportedForMessageFormat)
-"""Errors that no broker of Kafka's raises here, so that clients are told in words what is meant."""
+WITH_MESSAGE: Final = (PolicyViolation, UnsupportedForMessageFormat)
+"""Errors that Kafka never returns for Produce, so they include an explanation."""
 
 
 def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[Settled]:
     produce = _Produce(request, context)
     if context.is_long:
-        return produce.do_in_steps(request)
+        return produce.run_in_steps(request)
     topics = request.topic_data
     for topic in topics:
-        if not produce.look_at(topic.partition_data):
+        if not produce.scan(topic.partition_data):
             break
-    if len(topics) > 1 or (topics and len(topics[0].partition_data) > 1):
-        once = produce.merge()
+    if _has_duplicates(topics):
+        merger = produce.merge()
         for topic in topics:
-            once.add(topic, topic.partition_data)
-        topics = once.topics()
+            merger.add(topic, topic.partition_data)
+        topics = merger.topics()
     for topic in topics:
         if topic.partition_data:
             produce.add(topic, [produce.append(topic, data) for data in topic.partition_data])
-    return produce.answer()
+    return produce.finish()
+
+
+def _has_duplicates(topics: list[TopicProduceData]) -> bool:
+    """Whether the request lists a topic or a partition more than once."""
+    if len(topics) > 1 and len({topic.name or topic.topic_id for topic in topics}) < len(topics):
+        return True
+    for topic in topics:
+        partitions = topic.partition_data
+        if len(partitions) > 1 and len({data.index for data in partitions}) < len(partitions):
+            return True
+    return False
 
 
 class _Produce:
-    """One request on its way: why all of it is refused, if it is, and the response with a row for each partition."""
+    """One request in progress and its response."""
 
     __slots__ = (
         "_acks",
         "_context",
         "_has_transactional_id",
         "_is_transactional",
-        "_once",
+        "_merger",
         "_refusal",
         "_response",
-        "_undurable",
+        "_unflushed",
     )
 
     def __init__(self, request: ProduceRequest, context: RequestContext) -> None:
@@ -137,17 +141,17 @@ class _Produce:
         self._has_transactional_id = request.transactional_id is not None
         self._refusal: KafkaError | None = None
         self._is_transactional = False
-        self._undurable: list[tuple[PartitionProduceResponse, Ticket]] = []
+        self._unflushed: list[tuple[PartitionProduceResponse, Ticket]] = []
         self._response = new_produce_response()
-        self._once: OnceEach | None = None
+        self._merger: DuplicateMerger | None = None
 
-    def look_at(self, rows: Sequence[PartitionProduceData]) -> bool:
-        """Look for a transactional batch, and what no batch can begin with, which refuses all.
+    def scan(self, partitions: Sequence[PartitionProduceData]) -> bool:
+        """Look for a transactional batch or a corrupt batch header, which fails the whole request.
 
-        Returns False once there is either, as Kafka then looks no further.
+        Returns False once either is found, because Kafka stops scanning there.
         """
         try:
-            for data in rows:
+            for data in partitions:
                 if data.records is not None and has_transactional_batch(cast(memoryview, data.records)):
                     self._is_transactional = True
                     return False
@@ -155,146 +159,64 @@ class _Produce:
             self._refusal = error
         return self._refusal is None
 
-    def merge(self) -> OnceEach:
-        """Return what takes in the rows of a request that has several, and says what is appended of them."""
-        self._once = OnceEach(_is_zstd_allowed(self._context))
-        return self._once
+    def merge(self) -> DuplicateMerger:
+        """Start merging duplicate topics and partitions."""
+        self._merger = DuplicateMerger(_is_zstd_allowed(self._context))
+        return self._merger
 
     def append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
-        """Append one partition's records and return its row."""
-        row = self._append(topic, data)
-        instead = None if self._once is None else self._once.answered_for(topic, data)
-        return row if instead is None else self._append(topic, instead)
+        """Append one partition's records and return its response."""
+        result = self._append(topic, data)
+        malformed = None if self._merger is None else self._merger.malformed_duplicate(topic, data)
+        return result if malformed is None else self._append(topic, malformed)
 
     def _append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
         if self._refusal is None and self._is_transactional and not self._has_transactional_id:
             self._refusal = TransactionalIdAuthorizationFailed()
         if self._refusal is not None:
-            return _refused_with_all(data.index, self._refusal)
-        return _append(topic, data, self._acks, self._context, self._undurable, is_transactional=self._is_transactional)
+            return _request_error(data.index, self._refusal)
+        return _append(topic, data, self._acks, self._context, self._unflushed, is_transactional=self._is_transactional)
 
-    def add(self, topic: TopicProduceData, rows: list[PartitionProduceResponse]) -> None:
+    def add(self, topic: TopicProduceData, partitions: list[PartitionProduceResponse]) -> None:
         self._response.responses.append(
-            new_topic_produce_response(name=topic.name, topic_id=topic.topic_id, partition_responses=rows)
+            new_topic_produce_response(name=topic.name, topic_id=topic.topic_id, partition_responses=partitions)
         )
 
-    def do_in_steps(self, request: ProduceRequest) -> Steps[Settled]:
-        """Look at all, then append a partition at a time."""
-        for _, some in _some_at_once(request.topic_data):
-            if not self.look_at(some):
+    def run_in_steps(self, request: ProduceRequest) -> Steps[Settled]:
+        """Handle a large request, appending one partition per step."""
+        for _, chunk in _chunks(request.topic_data):
+            if not self.scan(chunk):
                 break
             yield
-        once = self.merge()
-        for topic, some in _some_at_once(request.topic_data):
-            once.add(topic, some)
+        merger = self.merge()
+        for topic, chunk in _chunks(request.topic_data):
+            merger.add(topic, chunk)
             yield
-        for topic in once.topics():
-            rows: list[PartitionProduceResponse] = []
+        for topic in merger.topics():
+            partitions: list[PartitionProduceResponse] = []
             for data in topic.partition_data:
-                rows.append(self.append(topic, data))
+                partitions.append(self.append(topic, data))
                 yield
-            if rows:
-                self.add(topic, rows)
-        return self.answer()
+            if partitions:
+                self.add(topic, partitions)
+        return self.finish()
 
-    def answer(self) -> Settled:
+    def finish(self) -> Settled:
         if self._acks == ACKS_NONE:
-            _check_silence(self._response)
+            _close_on_error(self._response)
             return None
-        if not self._undurable:
+        if not self._unflushed:
             return self._response
-        return _DurableAnswer(self._response, self._undurable).later
+        return _FlushWait(self._response, self._unflushed).deferred
 
 
-def _some_at_once(
+def _chunks(
     topics: Sequence[TopicProduceData],
 ) -> Iterator[tuple[TopicProduceData, Sequence[PartitionProduceData]]]:
-    """Yield a request's rows, as many of one topic at once as are looked at in one step."""
+    """Yield each topic's partitions in chunks of one step."""
     for topic in topics:
-        for start in range(0, len(topic.partition_data), LOOKED_AT_ONCE):
-            yield topic, topic.partition_data[start : start + LOOKED_AT_ONCE]
-
-
-def handle_fast_path(reader: FrameReader, context: RequestContext, out: list[Part]) -> tuple[int, bool]:
-    """Append what Produce requests of the usual form bring that come next and are for one partition.
-
-    Their answers' frames go to `out`. Returns how many they were, and whether the frame behind them, if there is one,
-    is for the general way, which also says what is wrong with a batch that was not taken.
-    """
-    asked = read_one_batch(reader)
-    if asked is None or not context.broker.acknowledges_at_once:
-        return 0, True
-    partition = _find_partition(asked, context)
-    if partition is None:
-        return 0, True
-    run = _read_run(asked, reader)
-    answered = _answer_run(run, partition, reader, context, out)
-    return answered, answered < len(run)
-
-
-def _find_partition(asked: OneBatch, context: RequestContext) -> Partition | None:
-    """Return what a request is for; None where that is for the general way."""
-    topic_id = asked.topic_id
-    if topic_id is not None:
-        topic = context.broker.find_topic_by_id(topic_id)
-    else:
-        name = asked.topic
-        topic = None if name is None else context.broker.find_topic(name)
-    if topic is None or topic.is_internal or not 0 <= asked.partition < len(topic.partitions):
-        return None
-    if context.authorizer is not None and not context.allows(Operation.WRITE, Resource.TOPIC, topic.name, log=False):
-        return None
-    partition = topic.partitions[asked.partition]
-    # A batch that was given its time can't be looked at once more.
-    return None if partition.rules.is_append_time else partition
-
-
-def _read_run(asked: OneBatch, reader: FrameReader) -> list[OneBatch]:
-    """Return this request and those behind it that were received and are like it."""
-    run = [asked]
-    behind_bytes = asked.frame_bytes
-    while len(run) < RUN_REQUESTS:
-        also = read_one_batch(reader, behind_bytes)
-        if also is None or not also.is_like(asked):
-            break
-        run.append(also)
-        behind_bytes += also.frame_bytes
-    return run
-
-
-def _answer_run(
-    run: list[OneBatch], partition: Partition, reader: FrameReader, context: RequestContext, out: list[Part]
-) -> int:
-    """Append a run of requests, with one write as far as that goes; returns how many were taken."""
-    broker = context.broker
-    is_zstd_allowed = run[0].api_version >= ZSTD_FROM_VERSION
-    several = [reader.view(asked.records_at, asked.records_end) for asked in run]
-    tickets: Sequence[Ticket] = ()
-    if len(run) > 1:
-        try:
-            tickets = broker.append_together(partition, several, is_zstd_allowed=is_zstd_allowed)
-        except KafkaStorageError:  # which the first of them will be told
-            tickets = ()
-    answers = BytesWriter()
-    answered = 0
-    while answered < len(run):
-        asked = run[answered]
-        try:
-            if answered < len(tickets):
-                ticket = tickets[answered]
-            elif answered and _find_partition(asked, context) is not partition:
-                break  # whom the batches before it woke had the topic deleted, or made anew
-            else:
-                ticket = broker.append(partition, several[answered], is_zstd_allowed=is_zstd_allowed)
-        except KafkaError:
-            break
-        asked.write_response(answers, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset)
-        answered += 1
-    if answered:
-        out.append(answers.getvalue())
-        for asked in run[:answered]:
-            reader.skip(asked.frame_bytes)
-    return answered
+        for start in range(0, len(topic.partition_data), PARTITIONS_PER_STEP):
+            yield topic, topic.partition_data[start : start + PARTITIONS_PER_STEP]
 
 
 def _append(
@@ -302,11 +224,11 @@ def _append(
     data: PartitionProduceData,
     acks: int,
     context: RequestContext,
-    undurable: list[tuple[PartitionProduceResponse, Ticket]],
+    unflushed: list[tuple[PartitionProduceResponse, Ticket]],
     *,
     is_transactional: bool,
 ) -> PartitionProduceResponse:
-    """Append one partition's records and return its row; a row that must wait for the disk goes to `undurable` too."""
+    """Append one partition's records and return its response, adding it to `unflushed` if it must wait."""
     records = cast("memoryview | None", data.records)
     is_zstd_allowed = _is_zstd_allowed(context)
     partition: Partition | None = None
@@ -322,17 +244,17 @@ def _append(
             raise refusal
         ticket = context.broker.append(partition, records, is_zstd_allowed=is_zstd_allowed)
     except KafkaError as error:
-        has_reached_log = records is not None and refusal is None and is_sound(records, is_zstd_allowed)
-        return _refused(data.index, error, partition if has_reached_log else None)
-    row = new_partition_produce_response(
+        has_reached_log = records is not None and refusal is None and is_well_formed(records, is_zstd_allowed)
+        return _partition_error(data.index, error, partition if has_reached_log else None)
+    result = new_partition_produce_response(
         index=data.index,
         base_offset=ticket.base_offset,
         log_append_time_ms=ticket.log_append_time_ms,
         log_start_offset=ticket.log_start_offset,
     )
     if acks != ACKS_NONE and not ticket.is_durable:
-        undurable.append((row, ticket))
-    return row
+        unflushed.append((result, ticket))
+    return result
 
 
 def _is_zstd_allowed(context: RequestContext) -> bool:
@@ -340,7 +262,7 @@ def _is_zstd_allowed(context: RequestContext) -> bool:
 
 
 def _refusal(topic: Topic, acks: int, context: RequestContext, *, is_transactional: bool) -> KafkaError | None:
-    """Why records for a topic that is there may not be appended, whatever they are."""
+    """Return the error that applies to an existing topic regardless of the records, if any."""
     if acks not in VALID_ACKS:
         return InvalidRequiredAcks()
     if topic.is_internal and context.client_id != ADMIN_CLIENT_ID:
@@ -364,62 +286,62 @@ def _find_topic(topic: TopicProduceData, context: RequestContext) -> Topic:
     return found
 
 
-def _refused(index: int, error: KafkaError, refusing: Partition | None) -> PartitionProduceResponse:
-    """The row of a partition that took nothing; `refusing` when it was its log that did not take it.
+def _partition_error(index: int, error: KafkaError, rejected_by: Partition | None) -> PartitionProduceResponse:
+    """Return a partition's error response. `rejected_by` is set if its log rejected the batch.
 
-    Only errors of single records carry their texts to the client, as in Kafka, and `TOLD_WHY`.
+    As in Kafka, only record errors include a message; so do the errors in `WITH_MESSAGE`.
     """
-    row = PartitionProduceResponse(index=index, error_code=error_code(error), base_offset=NO_OFFSET)
-    if refusing is not None and not isinstance(error, WITHOUT_LOG_START):
-        with suppress(KafkaStorageError):  # nor can its log be opened
-            row.log_start_offset = refusing.offsets().log_start_offset
+    result = PartitionProduceResponse(index=index, error_code=error_code(error), base_offset=NO_OFFSET)
+    if rejected_by is not None and not isinstance(error, WITHOUT_LOG_START):
+        with suppress(KafkaStorageError):  # the log cannot be opened either
+            result.log_start_offset = rejected_by.offsets().log_start_offset
     if isinstance(error, RecordValidationFailed):
-        row.error_message = str(error)
-        row.record_errors = [
+        result.error_message = str(error)
+        result.record_errors = [
             BatchIndexAndErrorMessage(batch_index=batch_index, batch_index_error_message=text)
             for batch_index, text in error.record_errors
         ]
-    elif isinstance(error, TOLD_WHY):
-        row.error_message = error.message
-    return row
+    elif isinstance(error, WITH_MESSAGE):
+        result.error_message = error.message
+    return result
 
 
-def _refused_with_all(index: int, error: KafkaError) -> PartitionProduceResponse:
-    """The row of a partition whose whole request was refused."""
-    row = _refused(index, error, None)
-    row.error_message = error.message
-    return row
+def _request_error(index: int, error: KafkaError) -> PartitionProduceResponse:
+    """Return a partition's response if the whole request was rejected."""
+    result = _partition_error(index, error, None)
+    result.error_message = error.message
+    return result
 
 
-def _check_silence(response: ProduceResponse) -> None:
-    """With acks=0 silence is success; an error can only be told by ending the connection."""
+def _close_on_error(response: ProduceResponse) -> None:
+    """With acks=0, the only way to report an error is to close the connection."""
     for topic in response.responses:
-        for row in topic.partition_responses:
-            if row.error_code:
+        for result in topic.partition_responses:
+            if result.error_code:
                 raise CloseConnection
 
 
-class _DurableAnswer:
-    """A response whose rows are there and wait for the disk."""
+class _FlushWait:
+    """A complete response that waits until its appends are durable."""
 
-    __slots__ = ("_response", "_undurable", "_waiting_count", "later")
+    __slots__ = ("_response", "_unflushed", "_waiting_count", "deferred")
 
-    def __init__(self, response: ProduceResponse, undurable: Sequence[tuple[PartitionProduceResponse, Ticket]]) -> None:
-        self.later = DeferredResponse()
+    def __init__(self, response: ProduceResponse, unflushed: Sequence[tuple[PartitionProduceResponse, Ticket]]) -> None:
+        self.deferred = DeferredResponse()
         self._response = response
-        self._undurable = undurable
-        self._waiting_count = len(undurable)
-        for _, ticket in undurable:
-            ticket.on_done(self._one_done)
+        self._unflushed = unflushed
+        self._waiting_count = len(unflushed)
+        for _, ticket in unflushed:
+            ticket.on_done(self._on_settled)
 
-    def _one_done(self) -> None:
+    def _on_settled(self) -> None:
         self._waiting_count -= 1
         if self._waiting_count:
             return
-        for row, ticket in self._undurable:
+        for result, ticket in self._unflushed:
             if ticket.error is not None:
-                row.error_code = error_code(ticket.error)
-                row.base_offset = NO_OFFSET
-                row.log_append_time_ms = NO_TIMESTAMP_MS
-                row.log_start_offset = NO_OFFSET
-        self.later.complete(self._response)
+                result.error_code = error_code(ticket.error)
+                result.base_offset = NO_OFFSET
+                result.log_append_time_ms = NO_TIMESTAMP_MS
+                result.log_start_offset = NO_OFFSET
+        self.deferred.complete(self._response)

@@ -1,7 +1,7 @@
-"""A Produce request's partitions, each once: what becomes of those that it names more than once.
+"""Merge the topics and partitions that a Produce request lists more than once.
 
-No client of Kafka's sends such a request. As in Kafka 4.4, the last records count that a request can hold for a
-partition, and are appended; but if any others stand there, the last of those say what the answer is.
+No Kafka client sends such a request. As in Kafka 4.4, the last well-formed records of a partition are appended. If the
+partition also has malformed records, the response reports the error of the last of those.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from ottla.protocol.messages.produce import PartitionProduceData, TopicProduceDa
 from ottla.records.validation import check_request
 
 _TopicKey = tuple[str, bytes]
-"""Name and id, of which the request's version has one."""
+"""Name and id; each API version sets only one."""
 
 
-def is_sound(records: memoryview, is_zstd_allowed: bool) -> bool:
-    """Whether a request could hold these records for a partition; what else is wrong with them the log finds out."""
+def is_well_formed(records: memoryview, is_zstd_allowed: bool) -> bool:
+    """Whether the records pass the request-level checks, which precede the log's validation."""
     try:
         check_request(records, is_zstd_allowed)
     except KafkaError:
@@ -27,52 +27,52 @@ def is_sound(records: memoryview, is_zstd_allowed: bool) -> bool:
 
 
 @final
-class OnceEach:
-    """Takes in a request's rows, and gives them back with every topic and partition once, where it came first."""
+class DuplicateMerger:
+    """Keeps each topic and partition once, at the position of its first occurrence."""
 
-    __slots__ = ("_is_zstd_allowed", "_rows", "_unsound")
+    __slots__ = ("_is_zstd_allowed", "_malformed", "_topics")
 
     def __init__(self, is_zstd_allowed: bool) -> None:
         self._is_zstd_allowed = is_zstd_allowed
-        self._rows: dict[_TopicKey, dict[int, PartitionProduceData]] = {}
-        self._unsound: dict[tuple[_TopicKey, int], PartitionProduceData] = {}
+        self._topics: dict[_TopicKey, dict[int, PartitionProduceData]] = {}
+        self._malformed: dict[tuple[_TopicKey, int], PartitionProduceData] = {}
 
-    def add(self, topic: TopicProduceData, rows: Sequence[PartitionProduceData]) -> None:
-        """Take in some of a topic's rows, all others of the request before and behind them."""
+    def add(self, topic: TopicProduceData, partitions: Sequence[PartitionProduceData]) -> None:
+        """Add some of a topic's partitions. Call in request order."""
         key = (topic.name, topic.topic_id)
-        kept = self._rows.setdefault(key, {})
-        for data in rows:
+        kept = self._topics.setdefault(key, {})
+        for data in partitions:
             earlier = kept.setdefault(data.index, data)
             if earlier is not data:
-                self._repeat(key, kept, earlier, data)
+                self._merge(key, kept, earlier, data)
 
-    def _repeat(
+    def _merge(
         self,
         key: _TopicKey,
         kept: dict[int, PartitionProduceData],
         earlier: PartitionProduceData,
         data: PartitionProduceData,
     ) -> None:
-        place = (key, data.index)
-        if not self._is_sound(data):
-            self._unsound[place] = data
+        partition_key = (key, data.index)
+        if not self._is_well_formed(data):
+            self._malformed[partition_key] = data
             return
-        if not self._is_sound(earlier):
-            self._unsound.setdefault(place, earlier)
+        if not self._is_well_formed(earlier):
+            self._malformed.setdefault(partition_key, earlier)
         kept[data.index] = data
 
-    def _is_sound(self, data: PartitionProduceData) -> bool:
-        return data.records is not None and is_sound(cast(memoryview, data.records), self._is_zstd_allowed)
+    def _is_well_formed(self, data: PartitionProduceData) -> bool:
+        return data.records is not None and is_well_formed(cast(memoryview, data.records), self._is_zstd_allowed)
 
     def topics(self) -> list[TopicProduceData]:
-        """The request with what is to be appended."""
+        """Return the merged topics."""
         return [
-            TopicProduceData(name=name, topic_id=topic_id, partition_data=list(rows.values()))
-            for (name, topic_id), rows in self._rows.items()
+            TopicProduceData(name=name, topic_id=topic_id, partition_data=list(partitions.values()))
+            for (name, topic_id), partitions in self._topics.items()
         ]
 
-    def answered_for(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceData | None:
-        """Return the row that the answer is about instead, None nearly always."""
-        if not self._unsound:
+    def malformed_duplicate(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceData | None:
+        """Return the malformed duplicate whose error is reported for this partition, if any."""
+        if not self._malformed:
             return None
-        return self._unsound.get(((topic.name, topic.topic_id), data.index))
+        return self._malformed.get(((topic.name, topic.topic_id), data.index))

@@ -1,0 +1,140 @@
+"""The Produce fast path: requests with one uncompressed batch (`protocol.one_batch`), under either flush policy.
+
+Consecutive requests for one partition form a run, which shares one write to the log and one to the socket. A request
+that cannot be appended stays in the receive buffer, and the general path (`produce`) reports its error.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from librt.strings import BytesWriter
+
+from ottla.acls import Operation, Resource
+from ottla.broker.partition import Partition
+from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.engine import Ticket
+from ottla.errors import KafkaError, KafkaStorageError
+from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
+from ottla.protocol.connection import FrameReader
+from ottla.protocol.one_batch import OneBatch, read_one_batch
+
+RUN_REQUESTS: Final = 16
+"""The maximum number of requests in a run."""
+
+
+@final
+class AppendedRun:
+    """Requests whose batches have been appended."""
+
+    __slots__ = ("_deferred", "_requests", "_settled", "_tickets")
+
+    def __init__(self, requests: list[OneBatch], tickets: list[Ticket]) -> None:
+        self._requests = requests
+        self._tickets = tickets
+        self._settled = 0
+        self._deferred: DeferredResponse | None = None
+
+    @property
+    def count(self) -> int:
+        return len(self._tickets)
+
+    @property
+    def was_interrupted(self) -> bool:
+        """Whether the next buffered request failed here and must take the general path."""
+        return len(self._tickets) < len(self._requests)
+
+    def is_settled(self) -> bool:
+        """Return whether every append is durable or has failed."""
+        while self._settled < len(self._tickets):
+            ticket = self._tickets[self._settled]
+            if not ticket.is_durable and ticket.error is None:
+                return False
+            self._settled += 1
+        return True
+
+    def encode(self) -> bytes:
+        """Return the response frames of a settled run."""
+        out = BytesWriter()
+        for index in range(len(self._tickets)):
+            request, ticket = self._requests[index], self._tickets[index]
+            if ticket.error is None:
+                request.write_response(out, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset, 0)
+            else:
+                request.write_response(out, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, error_code(ticket.error))
+        return out.getvalue()
+
+    def defer(self) -> DeferredResponse:
+        """Return a response that completes with the encoded frames once the run has settled."""
+        deferred = self._deferred = DeferredResponse()
+        self._complete_if_settled()
+        return deferred
+
+    def _complete_if_settled(self) -> None:
+        if not self.is_settled():
+            self._tickets[self._settled].on_done(self._complete_if_settled)
+        elif self._deferred is not None:
+            self._deferred.frame = [self.encode()]
+            self._deferred.complete(None)
+
+
+def append_run(reader: FrameReader, context: RequestContext, max_requests: int) -> AppendedRun | None:
+    """Append and consume the next run of requests. Returns None if the next frame is not for the fast path."""
+    first = read_one_batch(reader)
+    if first is None:
+        return None
+    partition = _find_partition(first, context)
+    if partition is None:
+        return None
+    requests = [first]
+    position = first.frame_bytes
+    while len(requests) < max_requests:
+        following = read_one_batch(reader, position)
+        if following is None or not following.is_like(first):
+            break
+        requests.append(following)
+        position += following.frame_bytes
+    tickets = _append(requests, partition, reader, context)
+    for index in range(len(tickets)):
+        reader.skip(requests[index].frame_bytes)
+    return AppendedRun(requests, tickets) if tickets else None
+
+
+def _find_partition(request: OneBatch, context: RequestContext) -> Partition | None:
+    """Return the request's partition, or None if the general path must handle it."""
+    topic_id = request.topic_id
+    if topic_id is not None:
+        topic = context.broker.find_topic_by_id(topic_id)
+    else:
+        name = request.topic
+        topic = None if name is None else context.broker.find_topic(name)
+    if topic is None or topic.is_internal or not 0 <= request.partition < len(topic.partitions):
+        return None
+    if context.authorizer is not None and not context.allows(Operation.WRITE, Resource.TOPIC, topic.name, log=False):
+        return None
+    partition = topic.partitions[request.partition]
+    # LogAppendTime modifies the batch, so the general path could not validate it again after a failure.
+    return None if partition.rules.is_append_time else partition
+
+
+def _append(
+    requests: list[OneBatch], partition: Partition, reader: FrameReader, context: RequestContext
+) -> list[Ticket]:
+    """Append the requests' batches up to the first failure, and return their tickets."""
+    broker = context.broker
+    batches = [reader.view(request.records_at, request.records_end) for request in requests]
+    tickets: list[Ticket] = []
+    if len(batches) > 1:
+        try:
+            tickets = list(broker.append_together(partition, batches))
+        except KafkaStorageError:  # nothing was appended, and the first batch is retried alone
+            tickets = []
+    for index in range(len(tickets), len(batches)):
+        if index and _find_partition(requests[index], context) is not partition:
+            break  # an earlier batch woke a fetch, and that connection's next request deleted the topic
+        try:
+            tickets.append(broker.append(partition, batches[index]))
+        except KafkaError:
+            break
+    return tickets
