@@ -15,6 +15,7 @@ last record left by a crash. `read_log` and `check_log` never modify the file.
 from __future__ import annotations
 
 import struct
+import sys
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -143,7 +144,7 @@ def check_log(path: str, *, filesystem: FileSystem | None = None) -> CheckResult
     """
     file = _open(path, filesystem)
     try:
-        scan = _Scan(DEFAULT_INDEX_INTERVAL_BYTES)
+        scan = _Scan(sys.maxsize)  # no index is needed
         scan.run(file)
         return CheckResult(scan.next_offset, scan.valid_bytes, file.size(), scan.problem)
     finally:
@@ -169,7 +170,9 @@ class _Scan:
                 self.next_offset += 1
                 self.valid_bytes = span.end
         except TornTail as torn:
-            self.problem = torn
+            # A file that does not begin with offset 0 is not a commit log, and must not be truncated as a torn one.
+            first_offset = int.from_bytes(file.pread(8, 0), "big")
+            self.problem = WrongOffset(0, 0, first_offset) if first_offset else torn
 
 
 class _Index:

@@ -64,6 +64,7 @@ def tool(
 
 
 WORDS_OF = {
+    "topics trim": ("nope", "--before", "end"),
     "topics create": ("nope",),
     "topics describe": ("nope",),
     "topics alter": ("nope", "-c", "retention.ms=1"),

@@ -14,6 +14,7 @@ from ottla.cli.json_shapes import BASE64_SUFFIX, LINES, OFTEN_ABSENT, SHAPES, Sh
 from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
+from ottla.client.profiles import write_profile
 from ottla.testing.cluster import broker_in_thread
 
 KINDS: Final[dict[str, tuple[type, ...]]] = {"text": (str,), "number": (int, float), "yes/no": (bool,)}
@@ -23,6 +24,10 @@ WORDS: Final = {
     "topics describe": ("orders",),
     "topics alter": ("orders", "-c", "retention.ms=100000000"),
     "topics grow": ("orders", "3"),
+    "topics trim": ("orders", "--before", "0"),
+    "profiles set": ("local", "acks=1"),
+    "profiles show": ("local",),
+    "profiles delete": ("local",),
     "topics delete": ("nope",),
     "topics offsets": ("orders", "--at", "-1h"),
     "produce": ("orders", "{file}"),
@@ -126,6 +131,8 @@ def test_json_is_as_promised(
     monkeypatch.setenv("OTTLA_BOOTSTRAP", places["address"])
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
     monkeypatch.chdir(tmp_path)
+    if path.startswith("profiles"):
+        write_profile("local", {"client.id": "ann"})
     if path.startswith("commitlog"):
         with pytest.raises(SystemExit):
             main(["commitlog", "append", "values.log", "first", "second"])

@@ -68,6 +68,7 @@ SHAPES: Final[dict[str, Shape]] = {
     ],
     "topics alter": OUTCOMES,
     "topics grow": OUTCOMES,
+    "topics trim": [{**PLACE, "previous_beginning_offset": "number", "beginning_offset": "number?", "error": "text?"}],
     "topics delete": OUTCOMES,
     "topics offsets": [{**PLACE, "beginning_offset": "number?", "end_offset": "number?", "offset_at_time": "number?"}],
     "produce": {
@@ -200,6 +201,10 @@ SHAPES: Final[dict[str, Shape]] = {
     },
     "storage verify": FINDINGS,
     "storage repair": FINDINGS,
+    "profiles set": OUTCOMES,
+    "profiles list": [{"name": "text", "file": "text"}],
+    "profiles show": {"*": "text?"},
+    "profiles delete": OUTCOMES,
     "dump-log": {"file": "text", "*": "any"},
 }
 

@@ -31,7 +31,7 @@ COMMANDS: Final = {
     "topics": Entry(
         "ottla.cli.commands.topics", "topics", "Create, list, describe, alter, grow, trim and delete topics."
     ),
-    "produce": Entry("ottla.cli.commands.produce", "produce", "Send lines, files or JSON to a topic."),
+    "produce": Entry("ottla.cli.commands.produce.command", "produce", "Send lines, files or JSON to a topic."),
     "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records from topics."),
     "groups": Entry(
         "ottla.cli.commands.groups", "groups", "Show groups, members and lag; reset offsets; delete groups."
@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "perf": Entry("ottla.cli.commands.perf.command", "perf", "Measure throughput and latency with a bounded load."),
     "storage": Entry("ottla.cli.commands.storage", "storage", "Inspect, verify and repair a log directory."),
     "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Dump segments, indexes, snapshots and checkpoints."),
+    "profiles": Entry("ottla.cli.commands.profiles", "profiles", "Manage named sets of client properties."),
     "completion": Entry("ottla.cli.completion", "completion", "Print the completion script for a shell."),
 }
 

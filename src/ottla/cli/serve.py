@@ -1,15 +1,9 @@
-"""`ottla serve`: run a broker until it is told to stop.
+"""`ottla serve`: run a broker until a signal stops it.
 
-    ottla serve [server.properties] [--data DIR] [--listen HOST:PORT] [-o key=value]...
-    ottla serve --read-only DIR [server.properties] [--listen HOST:PORT] [-o key=value]...
+Stdout gets one line, `ottla ready on HOST:PORT`, once clients can connect; logs go to stderr. `--read-only` serves an
+Ottla or Kafka data directory under its own node id without modifying it.
 
-Settings are Kafka's own. Flags win over the file, the file over the environment (`KAFKA_LOG_DIRS` and the like).
-Standard output gets one line, `ottla ready on HOST:PORT`, once a client would be served; everything else goes to
-standard error. SIGTERM and SIGINT stop the broker in order; the second one stops it at once, without the
-clean-shutdown file. With `--read-only` a directory is served as it is, ours, Kafka's or a copy of either, under the
-node id that it has, and nothing in it is changed.
-
-Start-up is measured in milliseconds: nothing is imported here that a broker does not need.
+Startup time matters, so this module imports only what a broker needs.
 """
 
 from __future__ import annotations
@@ -18,33 +12,33 @@ import argparse
 import asyncio
 import gc
 import logging
-import os
-import signal
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn
 
-from ottla.cli.log_format import LogLines
+from ottla.cli.common.escaping import escape
+from ottla.cli.common.log_format import LogLines
+from ottla.cli.common.process import drop_output
+from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1
-EXIT_SECOND_SIGNAL: Final = 130
 
-FEW_DESCRIPTORS: Final = 4096
-"""Below it a start says so: each connection takes one, and each busy partition one or two."""
+LOW_DESCRIPTOR_LIMIT: Final = 4096
+"""Startup warns below this limit: a connection needs one descriptor, and an active partition one or two."""
 
 HELP_WIDTH: Final = 100
-"""Columns of the help. Without it argparse asks how wide the terminal is at every option, with much imported for it."""
+"""A fixed width keeps argparse from querying the terminal for every option, which needs slow imports."""
 
 DESCRIPTION: Final = """\
-Run a broker until it is told to stop: SIGTERM or Ctrl-C in order, the second one at once.
+Run a broker until SIGTERM, SIGHUP or Ctrl-C shuts it down cleanly. A second Ctrl-C forces the exit.
 
-Settings also come from environment variables: KAFKA_LOG_RETENTION_MS is log.retention.ms. Options win
-over the file, the file over the environment."""
+Settings also come from environment variables: KAFKA_LOG_RETENTION_MS is log.retention.ms. Options
+override the file, and the file overrides the environment."""
 
 EXAMPLES: Final = """\
 Examples:
@@ -58,7 +52,7 @@ _log = logging.getLogger("ottla")
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Serve until a signal comes; returns the exit code."""
+    """Run the broker and return the exit code."""
     handler = logging.StreamHandler()
     handler.setFormatter(LogLines())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
@@ -66,38 +60,38 @@ def main(arguments: Sequence[str]) -> int:
         options = serve_parser().parse_args(arguments)
         config = read_config(options)
     except OSError as error:
-        return _complain(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
+        return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
     except ConfigError as error:
-        return _complain(str(error), EXIT_USAGE)
+        return _fail(str(error), EXIT_USAGE)
     for warning in config.warnings:
         _log.warning(warning)
     return _run_loop(lambda: _serve(config, options))
 
 
 class _Parser(argparse.ArgumentParser):
-    """Complains in one line, as the other commands do."""
+    """Reports usage errors in one line, like the other commands."""
 
     def error(self, message: str) -> NoReturn:
         """Exit with 2."""
-        sys.exit(_complain(f"{message}; see: {self.prog} --help", EXIT_USAGE))
+        sys.exit(_fail(f"{message}; see: {self.prog} --help", EXIT_USAGE))
 
 
 def serve_parser() -> argparse.ArgumentParser:
-    """Return what reads the command line of `ottla serve`."""
+    """Return the argument parser of `ottla serve`."""
     parser = _Parser(
         prog="ottla serve",
         description=DESCRIPTION,
         epilog=EXAMPLES,
         formatter_class=partial(argparse.RawDescriptionHelpFormatter, width=HELP_WIDTH),
     )
-    parser.add_argument("properties", nargs="?", metavar="server.properties", help="settings, with Kafka's own keys")
-    parser.add_argument("--data", metavar="DIR", help="where to keep data (log.dirs); ./ottla-data by default")
+    parser.add_argument("properties", nargs="?", metavar="server.properties", help="Kafka broker properties")
+    parser.add_argument("--data", metavar="DIR", help="data directory (log.dirs); ./ottla-data by default")
     parser.add_argument(
-        "--read-only", metavar="DIR", help="serve what this directory has, and change nothing in it (several: DIR,DIR)"
+        "--read-only", metavar="DIR", help="serve this data directory without modifying it (several: DIR,DIR)"
     )
-    parser.add_argument("--listen", metavar="HOST:PORT", help="where to listen (listeners); port 0 takes any free one")
+    parser.add_argument("--listen", metavar="HOST:PORT", help="listen address (listeners); port 0 picks a free port")
     parser.add_argument(
-        "-o", dest="override", action="append", default=[], metavar="KEY=VALUE", help="one setting, as in the file"
+        "-o", dest="override", action="append", default=[], metavar="KEY=VALUE", help="override one setting"
     )
     parser.add_argument(
         "--container", metavar="DIR", help="follow the conventions of the apache/kafka image; data is in DIR by default"
@@ -109,37 +103,43 @@ def serve_parser() -> argparse.ArgumentParser:
 def _run_loop(serve: Callable[[], Coroutine[Any, Any, int]]) -> int:
     try:
         import uvloop
-    except ImportError:  # where uvloop does not exist, asyncio's own loop serves
+    except ImportError:  # fall back to asyncio's loop
         return asyncio.run(serve())
     return uvloop.run(serve())
 
 
 async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:
+    stopped = asyncio.Event()
+    with StopSignals(partial(asyncio.get_running_loop().call_soon_threadsafe, stopped.set)):
+        return await _serve_until(stopped, config, options)
+
+
+async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: argparse.Namespace) -> int:
     from ottla.server import Server, StartError
     from ottla.storage.fs.files import raise_descriptor_limit
 
     limit = raise_descriptor_limit()
-    if limit < FEW_DESCRIPTORS:
-        _log.warning("few files may be open at once; raise the limit (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
-    stopped = _stop_on_signals()
+    if limit < LOW_DESCRIPTOR_LIMIT:
+        _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
     is_read_only = options.read_only is not None
     server = Server(config, is_read_only=is_read_only)
     try:
         await server.start()
     except StartError as error:
-        return _complain(str(error), EXIT_FAILED)
-    gc.freeze()  # what a start made stays as long as the process: no collection need look at it again
+        return _fail(str(error), EXIT_FAILED)
+    gc.freeze()  # startup objects live as long as the process, so exclude them from collection
     gc.enable()
     if is_read_only:
-        _log.info(
-            "serving read-only; what had to be repaired was, in memory", extra={"log.dirs": ",".join(config.log_dirs)}
-        )
+        _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": ",".join(config.log_dirs)})
     health = (
         await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
     )
     # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
     notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
-    print(f"ottla ready on {server.address}", flush=True)
+    try:
+        print(f"ottla ready on {server.address}", flush=True)
+    except OSError:  # the broker does not depend on a reader of its output
+        drop_output(sys.stdout)
     await stopped.wait()
     _log.info("stopping")
     notify_systemd("STOPPING=1")
@@ -149,21 +149,6 @@ async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:
     return 0
 
 
-def _stop_on_signals() -> asyncio.Event:
-    """The first SIGTERM or SIGINT sets the event, the next one ends the process."""
-    stopped = asyncio.Event()
-
-    def on_signal() -> None:
-        if stopped.is_set():
-            os._exit(EXIT_SECOND_SIGNAL)
-        stopped.set()
-
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, on_signal)
-    return stopped
-
-
-def _complain(message: str, code: int) -> int:
-    print(f"ottla: {message}", file=sys.stderr)
+def _fail(message: str, code: int) -> int:
+    print(f"ottla: {escape(message)}", file=sys.stderr)
     return code

@@ -166,6 +166,11 @@ PROPERTIES: Final[Mapping[str, Property]] = {
 _ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
 
 
+def canonical_name(name: str) -> str:
+    """Return the Java name for a librdkafka alias, and any other name unchanged."""
+    return _ALIASES.get(name, name)
+
+
 class ClientProperties:
     """Validated client properties. Each `*_settings` method applies them on top of the given defaults.
 
@@ -183,7 +188,7 @@ class ClientProperties:
         for source in sources:
             for given, value in source.items():
                 if value is not None:
-                    name = _ALIASES.get(given, given)
+                    name = canonical_name(given)
                     texts.pop(name, None)  # keep precedence order: two properties may set the same field
                     texts[name] = ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
         for address in texts.get("bootstrap.servers", "").split(","):

@@ -102,7 +102,7 @@ def test_keys_headers_and_tombstones(ottla: Ottla) -> None:
     )
     refused = ottla("produce", "keyed", "-k", ":", stdin=b"no key\n")
     assert refused.code == 1
-    assert "standard input, line 1: there is no key separator in it" in refused.err
+    assert "standard input, line 1: no key separator" in refused.err
 
 
 def test_json_lines_make_a_copy(ottla: Ottla) -> None:
@@ -119,11 +119,11 @@ def test_json_lines_make_a_copy(ottla: Ottla) -> None:
 @pytest.mark.parametrize(
     ("line", "problem"),
     [
-        ('{"valeu": "x"}', 'it has no "value"; null is one'),
-        ('{"value": "x", "headers": {"a": "b"}}', "headers are a list"),
-        ('{"value": "x", "headers": [1]}', "headers are a list"),
-        ('{"value": "x", "timestamp_ms": "now"}', "timestamp_ms is no whole number"),
-        ("{", "not a record in JSON"),
+        ('{"valeu": "x"}', 'it has no "value"; use null'),
+        ('{"value": "x", "headers": {"a": "b"}}', "must be a list"),
+        ('{"value": "x", "headers": [1]}', "must be an object"),
+        ('{"value": "x", "timestamp_ms": "now"}', "must be an integer"),
+        ("{", "invalid JSON record"),
     ],
 )
 def test_json_that_is_no_record_is_refused_with_its_line(ottla: Ottla, line: str, problem: str) -> None:
@@ -239,6 +239,7 @@ def test_a_missing_topic_is_exit_code_1_and_one_line(ottla: Ottla, words: tuple[
 
 
 UNREACHABLE = [
+    ("topics", "trim", "t", "--before", "end"),
     ("topics", "list"),
     ("topics", "create", "t"),
     ("topics", "describe", "t"),

@@ -94,7 +94,7 @@ def test_a_file_that_cannot_be_shown_is_not_announced(ottla: Ottla, here: Path) 
     assert ottla("dump-log", "empty") == (
         2,
         "",
-        "ottla: empty is of no kind that can be shown; see: ottla dump-log --help\n",
+        "ottla: empty is not a log, index, snapshot or checkpoint file; see: ottla dump-log --help\n",
     )
 
 
@@ -162,7 +162,7 @@ def test_a_port_that_only_accepts_is_given_up_in_time(ottla: Ottla, hung: str, w
     code, out, err = ottla(*words, "0.3", "-b", hung)
     assert (code, out, err.count("\n")) == (3, "", 1)
     assert hung in err
-    assert "no answer" in err
+    assert "no response" in err
 
 
 def test_a_broker_that_falls_silent_halfway_is_not_ready(ottla: Ottla) -> None:
@@ -174,7 +174,7 @@ def test_a_broker_that_falls_silent_halfway_is_not_ready(ottla: Ottla) -> None:
         finally:
             way.close()
     assert (code, out, err.count("\n")) == (3, "", 1)
-    assert f"tried {way.address} (no answer" in err
+    assert f"tried {way.address} (no response" in err
 
 
 def test_one_dead_address_of_two_is_a_partial_failure(ottla: Ottla) -> None:
@@ -288,7 +288,7 @@ def test_a_start_that_is_refused_is_one_line(tmp_path: Path) -> None:
     ) as process:
         out, err = process.communicate(timeout=20)
     assert (process.returncode, out) == (1, "")
-    assert [line for line in err.splitlines() if "few files" not in line] == [
+    assert [line for line in err.splitlines() if "open file limit" not in line] == [
         f"ottla: there is no directory {tmp_path / 'nope'} to serve read-only"
     ]
 
@@ -323,10 +323,9 @@ def test_a_word_that_no_request_can_carry_is_wrong_use(ottla: Ottla, words: tupl
 @pytest.mark.parametrize("words", [("--null", "\udcff"), ("--format", "\udcff%s")], ids=["null", "format"])
 def test_bytes_that_are_no_text_may_stand_for_null_and_in_formats(ottla: Ottla, words: tuple[str, ...]) -> None:
     assert ottla("consume", "t", *words, "-b", "127.0.0.1:1").code == 3, "only the cluster is missing"
-    assert (
-        format_writer("\udcff%s", null=b"-", is_hex=False)(TopicPartition("t", 0), [Record(0, 0, None, b"v")])
-        == b"\xffv"
-    )
+    assert format_writer("\udcff%s", null=b"-", is_hex=False)(TopicPartition("t", 0), [Record(0, 0, None, b"v")]) == [
+        b"\xffv"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -347,7 +346,7 @@ def test_a_record_that_cannot_be_is_told_by_its_line(ottla: Ottla, line: bytes) 
         told = ottla("produce", "t", "--input", "json", "-b", running.address, stdin=b'{"value": 1}\n' + line)
     assert told.code == 1
     assert told.err.count("\n") == 2
-    assert "standard input, line 2: not a record in JSON" in told.err
+    assert "standard input, line 2: invalid JSON record" in told.err
 
 
 def test_a_record_of_old_without_a_time_gets_one(ottla: Ottla) -> None:

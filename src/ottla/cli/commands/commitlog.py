@@ -5,15 +5,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
+import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from ottla.cli.common.input_lines import read_lines
-from ottla.cli.common.options import acks_option, bootstrap_option, cluster_settings, examples, json_option
+from ottla.cli.common.escaping import escape_bytes
+from ottla.cli.common.input_lines import CHUNK_BYTES, read_lines
+from ottla.cli.common.options import (
+    acks_option,
+    bootstrap_option,
+    cluster_settings,
+    delimiter_option,
+    encoding_option,
+    examples,
+    json_option,
+    producer_settings,
+)
 from ottla.cli.common.output import (
     DONE,
     FAILED,
@@ -24,19 +36,20 @@ from ottla.cli.common.output import (
     print_json,
     print_line,
     run,
+    run_blocking,
     say,
     say_error,
+    say_stopped,
 )
-from ottla.commitlog import CommitLog, LogRecord, TornTail, check_log, read_log
+from ottla.cli.common.process import drop_output
+from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.consumer import Consumer
-    from ottla.client.producer.producer import Producer
 
 BATCH_COUNT: Final = 1000
-PATIENCE_MS: Final = 900
 POLL_MS: Final = 200
 
 from_option = click.option(
@@ -53,6 +66,13 @@ partition_option = click.option(
 )
 
 
+def _check_regular(ctx: click.Context, parameter: click.Parameter, path: str) -> str:
+    """Reject pipes and devices, which would look like empty logs."""
+    if os.path.exists(path) and not os.path.isfile(path):
+        raise click.BadParameter(f"{path!r} is not a regular file")
+    return path
+
+
 @click.group()
 def commitlog() -> None:
     """Append to, read and check commit log files: sequences of offset, size and value."""
@@ -61,10 +81,12 @@ def commitlog() -> None:
 @commitlog.command(
     epilog=examples("ottla commitlog append values.log one two", "cat orders.txt | ottla commitlog append values.log")
 )
-@click.argument("file", type=click.Path(dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False), callback=_check_regular)
 @click.argument("values", nargs=-1, metavar="[VALUE]...")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
-def append(file: str, values: tuple[str, ...], as_json: bool) -> None:
+@delimiter_option
+@encoding_option
+def append(file: str, values: tuple[str, ...], as_json: bool, delimiter: bytes, encoding: str | None) -> None:
     """Append VALUEs, or lines of standard input, to FILE. Each offset is printed once its record is durable."""
 
     async def work() -> int:
@@ -72,7 +94,9 @@ def append(file: str, values: tuple[str, ...], as_json: bool) -> None:
             if values:
                 _append(log, [value.encode("utf-8", "surrogateescape") for value in values], as_json=as_json)
                 return DONE
-            async for lines in read_lines(sys.stdin.buffer):
+            async for lines in read_lines(
+                sys.stdin.buffer, "standard input", DEFAULT_MAX_VALUE_BYTES, delimiter=delimiter, encoding=encoding
+            ):
                 _append(log, lines, as_json=as_json)
         return DONE
 
@@ -81,27 +105,32 @@ def append(file: str, values: tuple[str, ...], as_json: bool) -> None:
 
 def _append(log: CommitLog, values: Sequence[bytes], *, as_json: bool) -> None:
     base_offset = log.append_many(values)
-    for offset in range(base_offset, base_offset + len(values)):
-        print_line(f'{{"offset": {offset}}}' if as_json else str(offset))
-    sys.stdout.flush()
+    try:
+        for offset in range(base_offset, base_offset + len(values)):
+            print_line(f'{{"offset": {offset}}}' if as_json else str(offset))
+        sys.stdout.flush()
+    except BrokenPipeError:  # the rest of the input must still be appended
+        drop_output(sys.stdout)
 
 
 @commitlog.command(epilog=examples("ottla commitlog read values.log --from 1 --offsets"))
-@click.argument("file", type=click.Path(exists=True, dir_okay=False))
+@click.argument("file", type=click.Path(exists=True, dir_okay=False), callback=_check_regular)
 @from_option
 @click.option("-o", "--offsets", "with_offsets", is_flag=True, help="Print the offset and a tab before each value.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
-def read(file: str, start_offset: int, with_offsets: bool, as_json: bool) -> None:
+@delimiter_option
+def read(file: str, start_offset: int, with_offsets: bool, as_json: bool, delimiter: bytes) -> None:
     """Print the values in FILE, one per line. An incomplete last record is reported after the valid ones."""
 
-    async def work() -> int:
+    def work() -> int:
         out = sys.stdout.buffer
+        show = escape_bytes if out.isatty() else bytes
         try:
             for record in read_log(file, start_offset):
                 if as_json:
                     print_json(_as_json(record))
                 else:
-                    out.write((b"%d\t" % record.offset if with_offsets else b"") + record.value + b"\n")
+                    out.write((b"%d\t" % record.offset if with_offsets else b"") + show(record.value) + delimiter)
         except TornTail as torn:
             out.flush()
             say_error(f"{file}: {torn}")
@@ -109,7 +138,7 @@ def read(file: str, start_offset: int, with_offsets: bool, as_json: bool) -> Non
         out.flush()
         return DONE
 
-    run(work())
+    run_blocking(work)
 
 
 def _as_json(record: LogRecord) -> dict[str, object]:
@@ -120,12 +149,12 @@ def _as_json(record: LogRecord) -> dict[str, object]:
 
 
 @commitlog.command(epilog=examples("ottla commitlog verify values.log --json"))
-@click.argument("file", type=click.Path(exists=True, dir_okay=False))
+@click.argument("file", type=click.Path(exists=True, dir_okay=False), callback=_check_regular)
 @json_option
 def verify(file: str, as_json: bool) -> None:
     """Check that the records in FILE are complete and numbered consecutively from 0. Does not modify FILE."""
 
-    async def work() -> int:
+    def work() -> int:
         result = check_log(file)
         problem = None if result.problem is None else str(result.problem)
         if as_json:
@@ -144,11 +173,11 @@ def verify(file: str, as_json: bool) -> None:
         say_error(f"{file}: {problem}")
         return FAILED
 
-    run(work())
+    run_blocking(work)
 
 
 @commitlog.command("import", epilog=examples("ottla commitlog import values.log orders --partition 0"))
-@click.argument("file", type=click.Path(exists=True, dir_okay=False))
+@click.argument("file", type=click.Path(exists=True, dir_okay=False), callback=_check_regular)
 @click.argument("topic")
 @partition_option
 @from_option
@@ -157,46 +186,43 @@ def verify(file: str, as_json: bool) -> None:
 @bootstrap_option
 def import_(file: str, topic: str, partition: int, start_offset: int, acks: str, as_json: bool, bootstrap: str) -> None:
     """Send the values in FILE to a partition of TOPIC, in order."""
-    from ottla.client.producer.producer import (  # the commands on files alone come without a client
-        Producer,
-        ProducerSettings,
-    )
+    from ottla.cli.commands.produce.sending import InputRecord, TopicSender  # the file commands need no client
+
+    async def chunks() -> AsyncIterator[list[InputRecord]]:
+        records: list[InputRecord] = []
+        size = 0
+        try:
+            for offset, value in read_log(file, start_offset):
+                records.append(InputRecord(f"{file}, offset {offset}", None, value, partition=partition))
+                size += len(value)
+                if len(records) >= BATCH_COUNT or size >= CHUNK_BYTES:
+                    yield records
+                    records, size = [], 0
+        except TornTail as torn:
+            yield records
+            raise Refused(f"{file}: {describe_error(torn)}") from None
+        yield records
 
     async def work() -> int:
-        settings = cluster_settings(allow_auto_create_topics=True)
-        sending = ProducerSettings(acks=acks, linger_ms=5)
-        async with Producer(bootstrap, settings=sending, cluster=settings) as producer:
+        async with TopicSender(bootstrap, topic, producer_settings(acks=acks)) as sender:
             try:
-                await producer.partitions_of(topic, patience_ms=PATIENCE_MS)
-            except UnknownTopicOrPartition:
-                raise Refused(f"topic {topic!r} does not exist; try: ottla topics create {topic}") from None
-            torn = await _send_all(producer, TopicPartition(topic, partition), read_log(file, start_offset))
-            await producer.flush()
-            if as_json:
-                print_json({"topic": topic, "partition": partition, "records": producer.delivered_count})
-            else:
-                say(f"{count_text(producer.delivered_count, 'record')} sent to {TopicPartition(topic, partition)}")
-        if torn is None:
-            return DONE
-        say_error(f"{file}: {describe_error(torn)}")
-        return FAILED
+                problem = await sender.send_all(chunks())
+            finally:
+                count = sender.producer.delivered_count
+                if as_json:
+                    print_json({"topic": topic, "partition": partition, "records": count})
+                else:
+                    say(f"{count_text(count, 'record')} sent to {TopicPartition(topic, partition)}")
+        if problem is not None:
+            raise problem
+        return DONE
 
     run(work())
 
 
-async def _send_all(producer: Producer, to: TopicPartition, records: Iterator[LogRecord]) -> TornTail | None:
-    """Send every record; return how the file ends where it is torn."""
-    try:
-        for record in records:
-            await producer.send(to.topic, record.value, partition=to.partition)
-    except TornTail as torn:
-        return torn
-    return None
-
-
 @commitlog.command(epilog=examples("ottla commitlog export orders copy.log --partition 0"))
 @click.argument("topic")
-@click.argument("file", type=click.Path(dir_okay=False))
+@click.argument("file", type=click.Path(dir_okay=False), callback=_check_regular)
 @partition_option
 @from_option
 @json_option
@@ -208,10 +234,12 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
     continue from the end of FILE.
     """
 
+    from ottla.cli.common.client_config import client_properties
     from ottla.client.consumer.consumer import Consumer
 
     async def work() -> int:
-        consumer = Consumer(bootstrap, auto_offset_reset="none", cluster=cluster_settings())
+        fetch = client_properties().fetch_settings()
+        consumer = Consumer(bootstrap, settings=fetch, auto_offset_reset="none", cluster=cluster_settings())
         async with consumer:
             try:
                 await consumer.partitions_of(topic)
@@ -235,7 +263,12 @@ async def _export(consumer: Consumer, partition: TopicPartition, start_offset: i
     consumer.seek(partition, position)
     count = 0
     while position < end:
-        batch = await consumer.next_batch(timeout_ms=POLL_MS)  # only transaction markers may remain
+        try:
+            await asyncio.sleep(0)  # buffered batches would otherwise delay a stop signal
+            batch = await consumer.next_batch(timeout_ms=POLL_MS)  # only transaction markers may remain
+        except asyncio.CancelledError:
+            say_stopped(count, f"{partition} at {position}")
+            raise
         if batch is not None:
             values = [record.value or b"" for record in batch.records if record.offset < end]
             for some in _slices(values):

@@ -8,7 +8,16 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_settings
-from ottla.cli.common.output import DONE, Refused, describe_error, print_json, print_table, report_changes, run
+from ottla.cli.common.output import (
+    DONE,
+    Refused,
+    describe_error,
+    print_json,
+    print_line,
+    print_table,
+    report_changes,
+    run,
+)
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.errors import KafkaError
@@ -152,7 +161,8 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
             print_json([row._asdict() for row in rows])
         else:
             for row in rows:
-                print(f"{row.name} ({row.scope}; {row.facts})\n    {row.documentation}")
+                print_line(f"{row.name} ({row.scope}; {row.facts})")
+                print_line(f"    {row.documentation}")
         unknown = [pattern for pattern in patterns if not any(explained(pattern))]
         if unknown:
             raise Refused(f"unknown setting {unknown[0]!r}; try: ottla configs explain '*{unknown[0]}*'")

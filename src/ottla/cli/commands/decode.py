@@ -6,17 +6,34 @@ records that precede it, with exit code 1.
 
 from __future__ import annotations
 
+import json
 import sys
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import nullcontext
+from itertools import chain, islice
+from typing import BinaryIO, Final
 
 import click
 
 from ottla.cli.common.options import examples, format_time, json_option
-from ottla.cli.common.output import DONE, FAILED, Refused, print_json, print_line, print_table, run, say_error
-from ottla.model import IsolationLevel
-from ottla.records.reading import NO_LIMIT, Decoded
-from ottla.records.reading import decode as decode_log
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    Refused,
+    print_line,
+    print_table,
+    run_blocking,
+    say_error,
+    warn,
+)
+from ottla.cli.common.pipes import read_fully
+from ottla.errors import CorruptMessage
+from ottla.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
+from ottla.records.reading import NO_LIMIT, Aborted, Damage, Problem, RecordReader, split_readable
 from ottla.records.record import Record
+
+MAX_BATCH_BYTES: Final = 128 * 1024 * 1024
+_SKIP_BYTES: Final = 1024 * 1024
 
 
 @click.command(
@@ -69,35 +86,65 @@ def decode(
     FILE may have any size. A single batch is limited to 128 MiB.
     """
     transactions = [_parse_aborted(text) for text in aborted]
+    limit = NO_LIMIT if high_watermark is None else high_watermark
+    if read_committed and last_stable_offset is not None:
+        limit = min(limit, last_stable_offset)
 
-    async def work() -> int:
-        data = _bytes_of(file)
-        found = decode_log(
-            data,
-            fetch_offset,
-            NO_LIMIT if high_watermark is None else high_watermark,
-            isolation_level=IsolationLevel.READ_COMMITTED if read_committed else IsolationLevel.READ_UNCOMMITTED,
-            last_stable_offset=last_stable_offset,
-            aborted_transactions=transactions,
-        )
-        lag = None if high_watermark is None else found.lag
-        if as_json:
-            print_json(_as_json(found, lag))
-        else:
-            _print(found, lag)
-        if found.problem is None:
+    def work() -> int:
+        decoder = _StreamDecoder(fetch_offset, limit, Aborted(transactions) if read_committed else None)
+        remaining = decoder.read(file)
+        records = chain(list(islice(remaining, 1)), remaining)  # an unreadable file fails before any output
+        (_print_json if as_json else _print_text)(records, decoder, has_lag=high_watermark is not None)
+        if decoder.problem is None:
             return DONE
-        say_error(f"{found.problem.error} [{found.problem.name}]")
+        say_error(f"{decoder.problem.error} [{decoder.problem.name}]")
         return FAILED
 
-    run(work())
+    run_blocking(work)
 
 
-def _bytes_of(file: str) -> bytes:
-    try:
-        return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-    except OSError as error:
-        raise Refused(f"{file}: {error.strerror or error}") from None
+class _StreamDecoder:
+    """Applies the rules of `ottla.decode` to one batch at a time. The attributes are final once `read` has ended."""
+
+    def __init__(self, fetch_offset: int, limit: int, aborted: Aborted | None) -> None:
+        self.position = self.next_fetch_offset = fetch_offset
+        self.problem: Problem | None = None
+        self._limit = limit
+        self._aborted = aborted
+
+    @property
+    def lag(self) -> int:
+        return max(0, self._limit - self.position)
+
+    def read(self, file: str) -> Iterator[Record]:
+        try:
+            with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as stream:
+                yield from self._records(stream)
+        except OSError as error:
+            raise Refused(f"{file}: {error.strerror or error}") from None
+
+    def _records(self, stream: BinaryIO) -> Iterator[Record]:
+        while self.problem is None and (data := self._next_batch(stream)):
+            batches, end = split_readable(data, with_legacy=False)
+            if any(isinstance(batch, RecordBatch) and batch.base_offset >= self._limit for batch in batches):
+                return
+            reader = RecordReader(batches, self.next_fetch_offset, end=end, limit=self._limit, aborted=self._aborted)
+            while records := reader.next_records():
+                self.position = reader.position
+                yield from records
+            self.next_fetch_offset, self.problem = reader.next_fetch_offset, reader.problem
+
+    def _next_batch(self, stream: BinaryIO) -> bytes:
+        prefix = read_fully(stream, LOG_OVERHEAD_BYTES)
+        length = int.from_bytes(prefix[BATCH_LENGTH_AT:], "big", signed=True)
+        if length > MAX_BATCH_BYTES:
+            reason = f"a batch of {length:,} bytes exceeds the limit of {MAX_BATCH_BYTES:,}; is this a log segment?"
+            if all(read_fully(stream, _SKIP_BYTES) for _ in range(MAX_BATCH_BYTES // _SKIP_BYTES + 1)):
+                self.problem = Problem(Damage.BATCH, CorruptMessage(reason))
+            else:  # the input ends first, and a truncated last batch is not an error
+                warn(reason)
+            return b""
+        return prefix + read_fully(stream, length)
 
 
 def _parse_aborted(text: str) -> tuple[int, int]:
@@ -107,16 +154,20 @@ def _parse_aborted(text: str) -> tuple[int, int]:
     return int(producer_id), int(first_offset)
 
 
-def _as_json(found: Decoded, lag: int | None) -> dict[str, object]:
-    answer: dict[str, object] = {
-        "records": [_record_json(record) for record in found.records],
-        "position": found.position,
-        "lag": lag,
-        "next_fetch_offset": found.next_fetch_offset,
+def _print_json(records: Iterator[Record], decoder: _StreamDecoder, *, has_lag: bool) -> None:
+    """Stream one JSON document, with a line per record on a terminal."""
+    separator = ",\n" if sys.stdout.isatty() else ", "
+    sys.stdout.write('{"records": [')
+    for index, record in enumerate(records):
+        sys.stdout.write((separator if index else "") + json.dumps(_record_json(record)))
+    summary: dict[str, object] = {
+        "position": decoder.position,
+        "lag": decoder.lag if has_lag else None,
+        "next_fetch_offset": decoder.next_fetch_offset,
     }
-    if found.error is not None:
-        answer["error"] = found.error
-    return answer
+    if decoder.problem is not None:
+        summary["error"] = decoder.problem.name
+    sys.stdout.write("]" + separator + json.dumps(summary).removeprefix("{") + "\n")
 
 
 def _record_json(record: Record) -> dict[str, object]:
@@ -134,10 +185,10 @@ def _hex(data: bytes | None) -> str | None:
     return None if data is None else data.hex()
 
 
-def _print(found: Decoded, lag: int | None) -> None:
+def _print_text(records: Iterator[Record], decoder: _StreamDecoder, *, has_lag: bool) -> None:
     print_table(
         ["offset", "time", "key", "value", "headers"],
-        [
+        (
             (
                 record.offset,
                 format_time(record.timestamp),
@@ -145,11 +196,11 @@ def _print(found: Decoded, lag: int | None) -> None:
                 _text(record.value),
                 ", ".join(f"{name}={_text(value) or '-'}" for name, value in record.headers),
             )
-            for record in found.records
-        ],
+            for record in records
+        ),
     )
-    told_lag = "" if lag is None else f", lag {lag}"
-    print_line(f"position {found.position}{told_lag}, next fetch offset {found.next_fetch_offset}")
+    lag = f", lag {decoder.lag}" if has_lag else ""
+    print_line(f"position {decoder.position}{lag}, next fetch offset {decoder.next_fetch_offset}")
 
 
 def _text(data: bytes | None) -> str | None:
@@ -157,4 +208,6 @@ def _text(data: bytes | None) -> str | None:
     if data is None:
         return None
     text = data.decode("utf-8", "backslashreplace")
+    if text.isprintable():
+        return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in text)

@@ -186,6 +186,9 @@ async def _offsets_at_time(
     if timestamp_ms is None:
         return {}
     results = await admin.list_offsets(dict.fromkeys((row.partition for row in rows), timestamp_ms))
+    for result in results.values():
+        if isinstance(result, KafkaError):  # treating it as "no such record" would skip to the end
+            raise result
     return {
         partition: result.offset
         for partition, result in results.items()

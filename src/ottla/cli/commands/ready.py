@@ -84,7 +84,7 @@ async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | No
         async with asyncio.timeout(timeout_seconds):
             return await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds))
     except TimeoutError:
-        return ClusterUnreachable({socket or bootstrap: f"no answer within {timeout_seconds:.1f} s"})
+        return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s"})
 
 
 async def _reported_failure(socket: str) -> KafkaError | None:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import click
 
 from ottla.cli.commands.configs import check_are_set
+from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
     MAX_REPLICAS,
@@ -42,6 +43,9 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicPa
 @click.group()
 def topics() -> None:
     """Create, list, describe, alter, grow, trim and delete topics."""
+
+
+topics.add_command(trim)
 
 
 def _admin(bootstrap: str) -> Admin:

@@ -15,8 +15,8 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
+from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.output import describe_os_error, warn
-from ottla.cli.log_format import LogLines
 from ottla.client.profiles import read_profile
 from ottla.client.properties import PROPERTIES, ClientProperties
 from ottla.config.properties import read_properties

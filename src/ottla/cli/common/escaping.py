@@ -16,9 +16,9 @@ def escape(text: str) -> str:
     return text if text.isprintable() else text.translate(_TEXT)
 
 
-def escape_multiline(text: str) -> str:
-    """Like `escape`, but keep newlines and tabs."""
-    return text if text.isprintable() else text.translate(_MULTILINE)
+def escape_bytes(data: bytes) -> bytes:
+    """Make a key or value safe for a terminal. Newlines and tabs are kept, and invalid UTF-8 is escaped."""
+    return data.decode("utf-8", "backslashreplace").translate(_MULTILINE).encode()
 
 
 def escape_json(document: str) -> str:

@@ -1,56 +1,138 @@
-"""Input as it comes: lines or chunks of a file, a pipe or a terminal, for an event loop that has more to do."""
+"""Read lines or delimited records from a file, pipe or terminal, in linear time and bounded memory."""
 
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
-from io import RawIOBase
+import codecs
+import re
+from collections.abc import AsyncIterator
 from typing import BinaryIO, Final
+
+from ottla.cli.common.options import BINARY
+from ottla.cli.common.output import Refused, warn
+from ottla.cli.common.pipes import blocking_descriptor, wait_ready
+from ottla.errors import MessageTooLarge
 
 CHUNK_BYTES: Final = 256 * 1024
 
-
-async def read_lines(stream: BinaryIO) -> AsyncIterator[list[bytes]]:
-    """Yield lists of lines, without their ends, as soon as they can be read; a last line needs no end."""
-    tail = b""
-    async for chunk in read_chunks(stream):
-        *lines, tail = (tail + chunk).split(b"\n")
-        if lines:
-            yield [line.removesuffix(b"\r") for line in lines]
-    if tail:
-        yield [tail.removesuffix(b"\r")]
+_MARKED_UTF16: Final = re.compile(rb"(?:\xff\xfe|\xfe\xff|\0\0\xfe\xff)..", re.DOTALL)
+_UNMARKED_UTF16: Final = re.compile(rb"\0?(?:[ -~]\0){3}|\0?(?:[\r -~]\0)+\Z|(?:\0[ -~]){2}\Z")
+_COMPRESSED: Final = (b"\x1f\x8b\x08", b"PK\x03\x04")
 
 
-async def read_chunks(stream: BinaryIO) -> AsyncIterator[bytes]:
-    """Yield what can be read as soon as it can be.
+async def read_whole(stream: BinaryIO, source: str, max_bytes: int, encoding: str | None = None) -> bytes:
+    """Read the entire stream. Raises `MessageTooLarge` as soon as it exceeds `max_bytes`, or `Refused`."""
+    data = bytearray()
+    try:
+        async for chunk in _decoded_chunks(stream, encoding):
+            data += chunk
+            if len(data) > max_bytes:
+                raise _too_large(source, max_bytes)
+    except UnicodeError:
+        raise Refused(f"{source}: not valid {encoding}; check --encoding") from None
+    return bytes(data)
 
-    Reading happens on a thread that dies with the process, since a read from a terminal cannot be called off. It reads
-    below Python's buffer: the thread would hold that one's lock, without which the interpreter cannot end.
+
+async def read_lines(
+    stream: BinaryIO,
+    source: str,
+    max_bytes: int,
+    *,
+    delimiter: bytes = b"\n",
+    encoding: str | None = None,
+    expects_nul: bool = False,
+) -> AsyncIterator[list[bytes]]:
+    """Yield lists of lines, without delimiters, as soon as they are complete. The last line needs no delimiter.
+
+    Args:
+        stream: The input.
+        source: Its name in messages.
+        max_bytes: The maximum length of a line.
+        delimiter: What ends a line. For a newline, a preceding CR is removed too.
+        encoding: An encoding to convert to UTF-8, or `BINARY` to neither check nor clean up the input.
+        expects_nul: NUL bytes separate fields, so they are no sign of UTF-16.
+
+    Raises:
+        MessageTooLarge: A line is too long. All earlier lines have been yielded.
+        Refused: The input has another encoding or is compressed.
     """
-    loop = asyncio.get_running_loop()
-    chunks: asyncio.Queue[bytes | Exception] = asyncio.Queue()
-    room = threading.Semaphore(4)
+    count = 0
+    try:
+        async for found in _split(_decoded_chunks(stream, encoding), delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
+            if count == 0 and encoding != BINARY:
+                _check_first_line(found[0], source, delimiter, expects_nul=expects_nul)
+            ending = b"\r" if delimiter == b"\n" else b""
+            # Concatenated files have byte order marks after the first line too.
+            lines = (
+                found
+                if encoding == BINARY
+                else [line.removeprefix(codecs.BOM_UTF8).removesuffix(ending) for line in found]
+            )
+            if max(map(len, lines)) > max_bytes:
+                index = next(index for index, line in enumerate(lines) if len(line) > max_bytes)
+                yield lines[:index]
+                raise _too_large(f"{source}, line {count + index + 1}", max_bytes)
+            yield lines
+            count += len(lines)
+    except UnicodeError:
+        raise Refused(f"{source}, line {count + 1}: not valid {encoding}; check --encoding") from None
 
-    def pump() -> None:
-        with suppress(RuntimeError):  # the loop is gone, and with it whoever would read
-            try:
-                for chunk in _chunks(getattr(stream, "raw", stream)):
-                    room.acquire()
-                    loop.call_soon_threadsafe(chunks.put_nowait, chunk)
-                loop.call_soon_threadsafe(chunks.put_nowait, b"")
-            except (OSError, ValueError) as error:
-                loop.call_soon_threadsafe(chunks.put_nowait, error)
 
-    threading.Thread(target=pump, name="input", daemon=True).start()
-    while chunk := await chunks.get():
-        if isinstance(chunk, Exception):
-            raise chunk
-        room.release()
-        yield chunk
+def _too_large(where: str, max_bytes: int) -> MessageTooLarge:
+    return MessageTooLarge(f"{where}: the input exceeds the limit of {max_bytes:,} bytes per record")
 
 
-def _chunks(stream: RawIOBase | BinaryIO) -> Iterator[bytes]:
-    while chunk := stream.read(CHUNK_BYTES):
-        yield chunk
+def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul: bool) -> None:
+    if _MARKED_UTF16.match(line) or (not expects_nul and _UNMARKED_UTF16.match(line[:64])):
+        raise Refused(
+            f"{source} looks like UTF-16 or UTF-32; save it as UTF-8, or set --encoding (utf-16, utf-16-le, binary)"
+        )
+    if line.startswith(_COMPRESSED):
+        raise Refused(f"{source} is a gzip or zip file; decompress it first, or use --encoding binary")
+    if delimiter == b"\n" and b"\r" in line.rstrip(b"\r"):
+        warn(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
+
+
+async def _split(chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int) -> AsyncIterator[list[bytes]]:
+    """Yield non-empty lists of lines. An unfinished line over `max_bytes` is yielded as the last one."""
+    pending = bytearray()
+    async for chunk in chunks:
+        searched = max(0, len(pending) - len(delimiter) + 1)
+        pending += chunk
+        if pending.find(delimiter, searched) >= 0:
+            *lines, tail = bytes(pending).split(delimiter)
+            pending = bytearray(tail)
+            yield lines
+        if len(pending) >= max_bytes + len(delimiter):
+            break
+    if pending and pending != codecs.BOM_UTF8:
+        yield [bytes(pending)]
+
+
+async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterator[bytes]:
+    """Yield the input, converted to UTF-8 if it has an encoding. Raises `UnicodeError` after the valid prefix."""
+    if encoding is None or encoding == BINARY:
+        while chunk := await _read_chunk(stream):
+            yield chunk
+        return
+    decoder = codecs.getincrementaldecoder(encoding)()
+    while chunk := await _read_chunk(stream):
+        state = decoder.getstate()
+        try:
+            yield decoder.decode(chunk).encode()
+        except UnicodeDecodeError as error:
+            decoder.setstate(state)
+            yield decoder.decode(chunk[: error.start - len(error.object)]).encode()
+            raise
+    yield decoder.decode(b"", final=True).encode()
+
+
+async def _read_chunk(stream: BinaryIO) -> bytes:
+    """Return the available bytes, or none at the end. Nothing is read ahead, so cancellation loses no input."""
+    descriptor = blocking_descriptor(stream)
+    while True:
+        await asyncio.sleep(0)
+        if descriptor is None or await wait_ready(descriptor, for_writing=False):
+            chunk: bytes | None = getattr(stream, "raw", stream).read(CHUNK_BYTES)
+            if chunk is not None:  # None: a non-blocking descriptor has no data yet
+                return chunk

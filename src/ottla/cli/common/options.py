@@ -30,6 +30,9 @@ MAX_PER_SECOND: Final = 1_000_000_000
 MAX_REQUEST_BYTES: Final = 100_000_000
 """The commands' default `max.request.size`: just below a broker's default `socket.request.max.bytes`."""
 
+BINARY: Final = "binary"
+"""The --encoding that leaves input untouched."""
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
@@ -153,6 +156,48 @@ def json_option(command: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")(command)
 
 
+def delimiter_option(command: F) -> F:
+    """Add -D/--delimiter, passed as bytes."""
+    return click.option(
+        "-D",
+        "--delimiter",
+        default=r"\n",
+        show_default=True,
+        metavar="TEXT",
+        callback=_parse_delimiter,
+        help=r"The record delimiter; may contain \n, \r, \t, \0, \xHH and \\.",
+    )(command)
+
+
+def _parse_delimiter(ctx: click.Context, parameter: click.Parameter, value: str) -> bytes:
+    if not value:
+        raise click.BadParameter("the delimiter must not be empty")
+    return re.sub(
+        rb"\\([nrt0\\]|x[0-9a-fA-F]{2})",
+        lambda found: found[0].decode("unicode_escape").encode("latin-1"),
+        value.encode("utf-8", "surrogateescape"),
+    )
+
+
+def encoding_option(command: F) -> F:
+    """Add --encoding."""
+    return click.option(
+        "--encoding",
+        metavar="NAME",
+        callback=_check_encoding,
+        help="Convert the input from this encoding to UTF-8. `binary` keeps byte order marks and carriage returns.",
+    )(command)
+
+
+def _check_encoding(ctx: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    if value is not None and value != BINARY:
+        try:
+            "a".encode(value)
+        except (LookupError, ValueError):
+            raise click.BadParameter(f"unknown encoding {value!r}; try utf-16, cp1252 or binary") from None
+    return value
+
+
 def acks_option(command: F) -> F:
     """Add --acks."""
     return click.option(
@@ -166,9 +211,23 @@ def acks_option(command: F) -> F:
 
 def producer_options(command: F) -> F:
     """Add --compression, --acks, --linger-ms and --batch-size. Read them with `producer_settings`."""
+
+    @wraps(command)
+    def invoke(**arguments: Any) -> Any:
+        return command(**{name: value for name, value in arguments.items() if name not in _PRODUCER_FLAGS})
+
+    decorated = cast(F, invoke)
     for option in reversed(_PRODUCER_OPTIONS):
-        command = option(command)
-    return command
+        decorated = option(decorated)
+    return decorated
+
+
+_PRODUCER_FLAGS: Final = {
+    "acks": "acks",
+    "compression": "compression.type",
+    "linger_ms": "linger.ms",
+    "batch_size": "batch.size",
+}
 
 
 _PRODUCER_OPTIONS: Final = (
@@ -229,9 +288,7 @@ def producer_settings(**defaults: Any) -> ProducerSettings:
     from ottla.cli.common.client_config import client_properties
     from ottla.client.producer.producer import ProducerSettings
 
-    properties = client_properties(
-        acks="acks", compression="compression.type", linger_ms="linger.ms", batch_size="batch.size"
-    )
+    properties = client_properties(**_PRODUCER_FLAGS)
     return properties.producer_settings(ProducerSettings(**{"max_request_size": MAX_REQUEST_BYTES, **defaults}))
 
 

@@ -1,24 +1,26 @@
-"""`ottla consume`: its command line. What it asks for is done by `reading` and, in a group, by `shared_reading`.
-
-Those are imported when they are needed, so that the help comes at once.
-"""
+"""The options of `ottla consume`. The readers are imported lazily to keep `--help` fast."""
 
 from __future__ import annotations
 
+import sys
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, examples, parse_time
-from ottla.cli.common.output import run
+from ottla.cli.common.options import bootstrap_option, delimiter_option, examples, parse_time
+from ottla.cli.common.output import run, warn
 from ottla.clock import SystemClock
+from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
     from ottla.cli.commands.consume.standalone import Range
     from ottla.cli.common.formats import Writer
 
+COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
-"""Where a group begins that has not committed yet, in Kafka's words."""
+"""The `auto.offset.reset` value for each --from keyword."""
 
 
 @click.command(
@@ -50,25 +52,28 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
     help="start, end, an offset, -N for the last N of each partition, or @TIME (@-1h, @2026-05-04T12:00).",
 )
 @click.option(
-    "-u", "--until", metavar="WHERE", help="end (as of now) or @TIME; else records are followed as they come."
+    "-u", "--until", metavar="WHERE", help="Stop at the current end, or at @TIME. By default, follow new records."
 )
-@click.option("-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after so many records.")
-@click.option("--format", "template", metavar="FORMAT", help=r"As in '%t-%p %o %k: %s\n'; see Formats above.")
-@click.option("--json", "is_json", is_flag=True, help="One JSON object a line.")
-@click.option("-k", "--keys", "with_keys", is_flag=True, help="The key and a tab before the value.")
-@click.option("-H", "--headers", "with_headers", is_flag=True, help="The headers and a tab before it all.")
-@click.option("-x", "--hex", "is_hex", is_flag=True, help="Keys and values in hexadecimal.")
-@click.option("--null", default="NULL", show_default=True, metavar="TEXT", help="What stands for a null key or value.")
-@click.option("--committed", is_flag=True, help="Leave out records of open and aborted transactions.")
-@click.option("-g", "--group", metavar="GROUP", help="Read as a member of this group, and commit what is read.")
+@click.option("-n", "--count", type=click.IntRange(min=1), metavar="N", help="Stop after N records.")
+@click.option("--format", "template", metavar="FORMAT", help=r"For example '%t-%p %o %k: %s\n'; see Formats above.")
+@click.option("--json", "is_json", is_flag=True, help="Print one JSON object per line.")
+@click.option("-k", "--keys", "with_keys", is_flag=True, help="Print the key and a tab before the value.")
+@click.option("-H", "--headers", "with_headers", is_flag=True, help="Print the headers and a tab first.")
+@click.option("-x", "--hex", "is_hex", is_flag=True, help="Print keys and values in hexadecimal.")
+@click.option(
+    "--null", default="NULL", show_default=True, metavar="TEXT", help="Text to print for a null key or value."
+)
+@delimiter_option
+@click.option("--committed", is_flag=True, help="Skip records of open and aborted transactions.")
+@click.option("-g", "--group", metavar="GROUP", help="Read as a member of this group, and commit offsets.")
 @click.option(
     "--protocol",
     type=click.Choice(["classic", "consumer"]),
     default="classic",
     show_default=True,
-    help="The protocol of the group.",
+    help="The group protocol.",
 )
-@click.option("-q", "--quiet", is_flag=True, help="Say nothing and show no progress.")
+@click.option("-q", "--quiet", is_flag=True, help="Print no summary or progress.")
 @bootstrap_option
 def consume(
     topics: tuple[str, ...],
@@ -82,44 +87,73 @@ def consume(
     with_headers: bool,
     is_hex: bool,
     null: str,
+    delimiter: bytes,
     committed: bool,
     group: str | None,
     protocol: str,
     quiet: bool,
     bootstrap: str,
 ) -> None:
-    """Read records of TOPICs, from somewhere until something; nothing is committed unless a group is given.
+    """Read records from TOPICs. Offsets are committed only with a group.
 
-    A group goes on where it has got; where it has not been yet it begins at --from, which is start, end or @TIME.
+    A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME).
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
              %k key  %K its size  %s value  %S its size  %h headers  %% percent
              \\n newline  \\t tab  \\0 zero byte  \\xHH any byte  \\\\ backslash
     """
+    from ottla.cli.common.client_config import client_properties, is_given
+    from ottla.client.consumer.fetcher import FetchSettings
+    from ottla.client.group.membership import GroupSettings
+
     if sum((template is not None, is_json, with_keys or with_headers)) > 1:
-        raise click.UsageError("--format, --json and --keys/--headers exclude each other")
-    wanted = _range(start, until, count)
+        raise click.UsageError("--format, --json and --keys/--headers are mutually exclusive")
+    if template is not None and is_given("delimiter"):
+        raise click.UsageError("--delimiter cannot be used with --format; put the delimiter in the format")
+    if group == "":
+        raise click.BadParameter("the group id must not be empty", param_hint="--group")
     null_bytes = null.encode("utf-8", "surrogateescape")
-    write = _writer(template, null_bytes, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers)
-    if group is not None:
-        if not group:
-            raise click.BadParameter("a group has a name", param_hint="--group")
-        reset = _group_reset(start, wanted.start_ms)
-        if partitions or until is not None or reset is None:
-            raise click.UsageError("with --group there is no --partition or --until, and --from is start, end or @TIME")
-        from ottla.cli.commands.consume.group import SharedReading, member_of
+    write = _writer(
+        template, null_bytes, delimiter, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers
+    )
+    properties = client_properties(group="group.id", protocol="group.protocol")
+    fetch = properties.fetch_settings(FetchSettings(auto_offset_reset="none"))
+    if committed:
+        fetch = replace(fetch, isolation_level=IsolationLevel.READ_COMMITTED)
+    configured_reset = None if is_given("start") else properties.get("auto.offset.reset")
+    wanted = _range(start if configured_reset is None else _start_of(configured_reset), until, count)
+    reset = configured_reset or _group_reset(start, wanted.start_ms)
+    if group_id := properties.get("group.id"):
+        if not partitions and until is None and reset is not None:
+            from ottla.cli.commands.consume.group import GroupReader
 
-        member = member_of(bootstrap, group, protocol, reset, is_committed=committed)
-        run(SharedReading(member, write, count, is_quiet=quiet).run(topics))
-    from ottla.cli.commands.consume.standalone import Reading, lone_consumer
+            member = properties.group_settings(
+                GroupSettings(group_id=group_id, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
+            )
+            assert member is not None
+            fetch = replace(fetch, auto_offset_reset=reset)
+            run(GroupReader(bootstrap, fetch, member, write, count, is_quiet=quiet).run(topics))
+        conflict = "cannot be used with --partition, --until or an offset in --from"
+        if group is not None:
+            raise click.UsageError(f"--group {conflict}")
+        warn(f"ignoring group.id, which {conflict}")
+    from ottla.cli.commands.consume.standalone import StandaloneReader
 
-    consumer = lone_consumer(bootstrap, is_committed=committed)
-    run(Reading(consumer, wanted, write, is_quiet=quiet).run(topics, partitions))
+    run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet).run(topics, partitions))
+
+
+def _start_of(reset: str) -> str:
+    """Return the --from value that is equivalent to an `auto.offset.reset` policy."""
+    from ottla.client.consumer.subscription import OffsetReset
+
+    if reset.startswith("by_duration"):
+        return f"@{OffsetReset(reset, SystemClock().wall_ms).timestamp_ms()}"
+    return "end" if reset == "latest" else "start"
 
 
 def _group_reset(start: str, start_ms: int | None) -> str | None:
-    """Return where a group begins, in Kafka's words for it; None for what it has no words for."""
+    """Return the `auto.offset.reset` value for --from, or None if there is no equivalent."""
     if start_ms is None:
         return DEFAULT_POSITIONS.get(start)
     return f"by_duration:PT{max(0, SystemClock().wall_ms() - start_ms) / 1000:.3f}S"
@@ -131,21 +165,26 @@ def _range(start: str, until: str | None, count: int | None) -> Range:
     now_ms = SystemClock().wall_ms()
     start_ms = parse_time(start[1:], now_ms) if start.startswith("@") else None
     if start_ms is None and start not in ("start", "end") and not start.removeprefix("-").isdecimal():
-        raise click.BadParameter(f"{start!r} is none of start, end, OFFSET, -N, @TIME", param_hint="--from")
+        raise click.BadParameter(f"expected start, end, OFFSET, -N or @TIME, got {start!r}", param_hint="--from")
     if until is not None and until != "end" and not until.startswith("@"):
-        raise click.BadParameter(f"{until!r} is neither end nor @TIME", param_hint="--until")
+        raise click.BadParameter(f"expected end or @TIME, got {until!r}", param_hint="--until")
     until_ms = parse_time(until[1:], now_ms) if until is not None and until != "end" else None
     return Range(start, start_ms, until == "end", until_ms, count)
 
 
-def _writer(template: str | None, null: bytes, *, is_json: bool, is_hex: bool, keys: bool, headers: bool) -> Writer:
+def _writer(
+    template: str | None, null: bytes, delimiter: bytes, *, is_json: bool, is_hex: bool, keys: bool, headers: bool
+) -> Writer:
     from ottla.cli.common.formats import format_writer, value_writer, write_json
 
     if is_json:
-        return write_json
+        return partial(write_json, delimiter=delimiter)
+    is_terminal = sys.stdout.isatty()
     if template is None:
-        return value_writer(null=null, is_hex=is_hex, with_key=keys, with_headers=headers)
+        return value_writer(
+            null=null, is_hex=is_hex, with_key=keys, with_headers=headers, delimiter=delimiter, is_terminal=is_terminal
+        )
     try:
-        return format_writer(template, null=null, is_hex=is_hex)
+        return format_writer(template, null=null, is_hex=is_hex, is_terminal=is_terminal)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--format") from None

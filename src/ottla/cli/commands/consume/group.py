@@ -1,117 +1,176 @@
-"""`ottla consume --group`: records of the partitions that a group gives to this process, committed once out."""
+"""`ottla consume --group`: read as a group member, and commit only what has been written to stdout."""
 
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
+from ottla.cli.commands.consume.outages import Outages
+from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.options import cluster_settings
-from ottla.cli.common.output import DONE, count_text, no_topic, say
+from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.fetcher import FetchSettings
+from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.errors import UnknownTopicOrPartition
-from ottla.model import IsolationLevel, TopicPartition
+from ottla.errors import (
+    FencedMemberEpoch,
+    IllegalGeneration,
+    KafkaError,
+    RebalanceInProgress,
+    StaleMemberEpoch,
+    UnknownMemberId,
+    UnknownTopicOrPartition,
+)
+from ottla.model import TopicPartition
 
-COMMIT_SECONDS: Final = 1.0
-SHOWN_PLACES: Final = 20
+POLL_MS: Final = 500
+
+_REBALANCE_ERRORS: Final = (
+    FencedMemberEpoch,
+    IllegalGeneration,
+    RebalanceInProgress,
+    StaleMemberEpoch,
+    UnknownMemberId,
+)
 
 
-def member_of(bootstrap: str, group_id: str, protocol: str, reset: str, *, is_committed: bool) -> Consumer:
-    """Return a consumer that joins a group and leaves committing to whoever has written its records."""
-    isolation = IsolationLevel.READ_COMMITTED if is_committed else IsolationLevel.READ_UNCOMMITTED
-    return Consumer(
-        bootstrap,
-        settings=FetchSettings(isolation_level=isolation),
-        auto_offset_reset=reset,
-        group=GroupSettings(group_id=group_id, group_protocol=protocol, enable_auto_commit=False),
-        cluster=cluster_settings(),
-    )
+class GroupReader(RebalanceListener):
+    """One run of the command as a group member."""
 
-
-class SharedReading(RebalanceListener):
-    """One run of the command as a member of a group."""
-
-    def __init__(self, consumer: Consumer, write: Writer, count: int | None, *, is_quiet: bool) -> None:
-        """`consumer` has a group and does not commit by itself."""
-        self._consumer = consumer
+    def __init__(
+        self,
+        bootstrap: str,
+        fetch: FetchSettings,
+        group: GroupSettings,
+        write: Writer,
+        count: int | None,
+        *,
+        is_quiet: bool,
+    ) -> None:
+        self._outages = Outages()
+        self._consumer = Consumer(
+            bootstrap,
+            settings=fetch,
+            group=replace(group, enable_auto_commit=False),  # it would commit records that are not written yet
+            cluster=cluster_settings(),
+        )
+        self._group = group
         self._write = write
         self._limit = count
         self._is_quiet = is_quiet
-        self._count = 0
-        self._written: dict[TopicPartition, int] = {}
-        self._places: dict[TopicPartition, int | None] = {}
-        self._committed_at = time.monotonic()
+        self._printer = Printer()
+        self._received: deque[ConsumerBatch] = deque()
+        self._pending: PendingBatch | None = None
+        self._positions: dict[TopicPartition, int] = {}
+        self._uncommitted: dict[TopicPartition, int] = {}
 
     async def run(self, topics: Sequence[str]) -> int:
-        try:
-            await self._consumer.start()
+        """Read until the count is reached or the task is cancelled, then commit and leave the group."""
+        async with self._consumer:
             for topic in topics:
                 await self._check_topic(topic)
             await self._consumer.subscribe(*topics, listener=self)
             try:
-                await self._read_all()
+                await self._read()
+            except asyncio.CancelledError:
+                self._printer.report_stop(self._positions)
+                raise
             finally:
-                await self._commit(list(self._written))
-            if not self._is_quiet:
-                say(f"{count_text(self._count, 'record')} read and committed")
-        finally:
-            await self._consumer.close()
+                await self._commit_last()
+        if not self._is_quiet:
+            committed = " and committed" if self._group.enable_auto_commit else ""
+            say(f"{count_text(self._printer.count, 'record')} read{committed}")
         return DONE
 
     async def _check_topic(self, topic: str) -> None:
-        """A member of a group would wait for a topic to appear, without a word."""
+        """Fail early: a group member would wait silently for a missing topic."""
         try:
             await self._consumer.partitions_of(topic)
         except UnknownTopicOrPartition:
             raise no_topic(topic) from None
 
-    async def _read_all(self) -> None:
-        try:
-            while self._limit is None or self._count < self._limit:
-                await self._read()
-        except asyncio.CancelledError:
-            say(where_it_was(self._count, self._places))
-            raise
-
     async def _read(self) -> None:
-        batch = await self._consumer.next_batch(int(COMMIT_SECONDS * 1000))
-        if batch is not None:
-            left = None if self._limit is None else self._limit - self._count
-            records = batch.records[:left]
-            sys.stdout.buffer.write(self._write(batch.partition, records))
-            sys.stdout.buffer.flush()
-            self._count += len(records)
-            is_whole = len(records) == len(batch.records)
-            place = batch.next_offset if is_whole else records[-1].offset + 1
-            self._written[batch.partition] = self._places[batch.partition] = place
-        if time.monotonic() - self._committed_at >= COMMIT_SECONDS:
-            await self._commit(list(self._written))
+        committed_at = time.monotonic()
+        while self._limit is None or self._printer.count < self._limit:
+            await self._poll()
+            await self._print()
+            if time.monotonic() - committed_at >= self._group.auto_commit_interval_ms / 1000:
+                await self._try_commit()
+                committed_at = time.monotonic()
 
-    async def _commit(self, partitions: Sequence[TopicPartition]) -> None:
-        self._committed_at = time.monotonic()
-        offsets = {partition: self._written.pop(partition) for partition in partitions if partition in self._written}
-        if offsets:
+    async def _poll(self) -> None:
+        if self._pending is None and not self._received:
+            batch = await self._outages.next_batch(self._consumer, POLL_MS)
+        else:
+            # The reader is slow. Polling while paused lets rebalances proceed and satisfies max.poll.interval.ms.
+            self._consumer.pause()
+            batch = await self._outages.next_batch(self._consumer, 0)
+            self._consumer.resume()
+        if batch is None:
+            self._printer.check_reader()
+        else:
+            self._received.append(batch)
+
+    async def _print(self) -> None:
+        if self._pending is None and self._received:
+            batch = self._received.popleft()
+            records = batch.records[: None if self._limit is None else self._limit - self._printer.count]
+            next_offset = batch.next_offset if len(records) == len(batch.records) else records[-1].offset + 1
+            self._pending = PendingBatch(batch.partition, records, next_offset, self._write)
+        if (pending := self._pending) is None:
+            return
+        try:
+            await self._printer.write_some(pending)
+        finally:
+            if self._pending is pending and self._positions.get(pending.partition) != pending.position:
+                self._uncommitted[pending.partition] = self._positions[pending.partition] = pending.position
+            if pending.is_done:
+                self._pending = None
+
+    async def _commit(self) -> None:
+        offsets = dict(self._uncommitted)
+        if offsets and self._group.enable_auto_commit:
             await self._consumer.commit(offsets)
+            self._uncommitted = dict(self._uncommitted.items() - offsets.items())
 
-    async def on_revoked(self, partitions: Sequence[TopicPartition]) -> None:
-        await self._commit(partitions)
+    async def _try_commit(self) -> None:
+        """Commit, keeping the offsets for the next attempt during an outage or a rebalance."""
+        try:
+            await self._commit()
+        except _REBALANCE_ERRORS as error:
+            warn(f"offsets were not committed, so records may be read again: {describe_error(error)}")
+        except KafkaError as error:
+            if not error.retriable:
+                raise
+            self._outages.report(error)
+
+    async def _commit_last(self) -> None:
+        try:
+            await self._commit()
+        except KafkaError:
+            warn("the last offsets were not committed, so the group will read those records again")
+            self._uncommitted.clear()  # do not wait for another attempt while leaving
+            raise
 
     async def on_assigned(self, partitions: Sequence[TopicPartition]) -> None:
         if not self._is_quiet and partitions:
             say("reading " + ", ".join(map(str, sorted(partitions))))
 
+    async def on_revoked(self, partitions: Sequence[TopicPartition]) -> None:
+        await self._try_commit()
+        await self.on_lost(partitions)
+
     async def on_lost(self, partitions: Sequence[TopicPartition]) -> None:
+        """Drop unwritten records of these partitions; their next owner reads them."""
+        self._received = deque(batch for batch in self._received if batch.partition not in partitions)
+        if self._pending is not None and self._pending.partition in partitions:
+            self._pending = None
         for partition in partitions:
-            self._written.pop(partition, None)
-
-
-def where_it_was(count: int, places: Mapping[TopicPartition, int | None]) -> str:
-    """Return what Ctrl-C makes a reading command say: how much it had, and where each partition would go on."""
-    shown = [f"{tp} at {'-' if offset is None else offset}" for tp, offset in sorted(places.items())]
-    text = ", ".join(shown[:SHOWN_PLACES]) + (" ..." if len(shown) > SHOWN_PLACES else "")
-    return f"stopped after {count_text(count, 'record')}" + (f": {text}" if text else "")
+            self._uncommitted.pop(partition, None)
+            self._positions.pop(partition, None)

@@ -6,7 +6,15 @@ from collections.abc import Callable
 
 import click
 
-from ottla.cli.common.options import MAX_PER_SECOND, Amount, bootstrap_option, examples, json_option, producer_options
+from ottla.cli.common.options import (
+    MAX_PER_SECOND,
+    Amount,
+    bootstrap_option,
+    examples,
+    json_option,
+    producer_options,
+    producer_settings,
+)
 from ottla.cli.common.output import DONE, Refused, count_text, print_json, print_line, run, say
 
 
@@ -61,10 +69,6 @@ def perf_produce(
     records: int,
     size_bytes: int,
     rate: float | None,
-    compression: str,
-    acks: str,
-    linger_ms: float,
-    batch_size: int,
     as_json: bool,
     bootstrap: str,
 ) -> None:
@@ -75,15 +79,8 @@ def perf_produce(
     """
     from ottla.cli.commands.perf.latencies import figures_line
     from ottla.cli.commands.perf.workloads import produce_load
-    from ottla.client.producer.producer import ProducerSettings
 
-    settings = ProducerSettings(
-        acks=acks,
-        compression_type=compression,
-        linger_ms=linger_ms,
-        batch_size=batch_size,
-        max_request_size=max(1_048_576, size_bytes + 1024),
-    )
+    settings = producer_settings(max_request_size=max(1_048_576, size_bytes + 1024))
 
     async def work() -> int:
         seconds, latencies = await produce_load(

@@ -13,7 +13,8 @@ from string import ascii_uppercase
 from typing import Final
 
 from ottla.cli.commands.perf.latencies import Latencies, timed_each
-from ottla.cli.common.options import cluster_settings
+from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.options import cluster_settings, producer_settings
 from ottla.cli.common.output import Refused, count_text, say_stopped
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.producer.batch import Delivery
@@ -106,7 +107,10 @@ async def consume_load(bootstrap: str, topic: str, records: int | None, report: 
     Returns the record count, the bytes of keys and values, and the elapsed seconds.
     """
     count = size_bytes = 0
-    async with Consumer(bootstrap, auto_offset_reset="earliest", cluster=cluster_settings()) as consumer:
+    fetch = client_properties().fetch_settings()
+    async with Consumer(
+        bootstrap, settings=fetch, auto_offset_reset="earliest", cluster=cluster_settings()
+    ) as consumer:
         await _check_topic(consumer, topic)
         await consumer.assign_topics(topic)
         ends = await consumer.end_offsets(consumer.assignment)
@@ -157,10 +161,11 @@ async def measure_latency(
     partition = TopicPartition(topic, 0)
     acknowledged, received = Latencies(), Latencies()
     values = _values(size_bytes)
+    fetch = client_properties().fetch_settings()
     sent_at: dict[int, float] = {}
     async with (
-        Producer(bootstrap, settings=ProducerSettings(acks=acks, linger_ms=0), cluster=cluster_settings()) as producer,
-        Consumer(bootstrap, cluster=cluster_settings()) as consumer,
+        Producer(bootstrap, settings=producer_settings(acks=acks, linger_ms=0), cluster=cluster_settings()) as producer,
+        Consumer(bootstrap, settings=fetch, auto_offset_reset="latest", cluster=cluster_settings()) as consumer,
     ):
         await _check_topic(consumer, topic)
         await consumer.assign([partition])
@@ -173,23 +178,22 @@ async def measure_latency(
                 for record in batch.records if batch is not None else ():
                     number = int.from_bytes((record.key or b"")[:8], "big")
                     if number in sent_at:
-                        received.note(now - sent_at[number])
+                        received.note(now - sent_at.pop(number))
 
-        async def send(number: int) -> None:
-            sent_at[number] = time.perf_counter()
-            await producer.send_and_wait(topic, next(values), key=number.to_bytes(8, "big"), partition=0)
-            acknowledged.note(time.perf_counter() - sent_at[number])
+        def on_acknowledged(sent: float, delivery: Delivery) -> None:
+            acknowledged.note(time.perf_counter() - sent)
 
         reader = asyncio.create_task(read())
-        sending: list[asyncio.Task[None]] = []
         started = time.perf_counter()
         try:
             for number in range(records):
                 await _keep_pace(started, number, rate)
-                sending.append(asyncio.create_task(send(number)))
-            for error in await asyncio.gather(*sending, return_exceptions=True):
-                if error is not None:
-                    raise error
+                sent = sent_at[number] = time.perf_counter()
+                delivery = await producer.send(topic, next(values), key=number.to_bytes(8, "big"), partition=0)
+                delivery.add_done_callback(partial(on_acknowledged, sent))
+                if producer.failed_count:
+                    break  # flush raises the error
+            await producer.flush()
             await asyncio.wait_for(reader, LATE_SECONDS)
         except asyncio.CancelledError:
             say_stopped(len(received))
@@ -197,6 +201,5 @@ async def measure_latency(
         except TimeoutError:
             raise Refused(f"only {len(received):,} of {count_text(records, 'record')} were received") from None
         finally:
-            for task in (reader, *sending):
-                task.cancel()
+            reader.cancel()
     return acknowledged, received

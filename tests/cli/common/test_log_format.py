@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.log_format import LogLines
+from ottla.cli.common.log_format import LogLines
 
 
 def line_of(message: str, *arguments: object, **extra: Any) -> str:

@@ -1,0 +1,177 @@
+"""The options and the final report of `ottla produce`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import click
+
+from ottla.cli.commands.produce.reading import InputReader
+from ottla.cli.commands.produce.sending import TopicSender
+from ottla.cli.common.options import (
+    bootstrap_option,
+    delimiter_option,
+    encoding_option,
+    examples,
+    json_option,
+    parse_headers,
+    producer_options,
+    producer_settings,
+)
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    code_of,
+    count_text,
+    describe_error,
+    print_json,
+    run,
+    say,
+    say_error,
+)
+from ottla.client.producer.producer import Producer
+from ottla.errors import KafkaError, MessageTooLarge
+
+
+@click.command(
+    epilog=examples(
+        "printf 'one\\ntwo\\n' | ottla produce orders",
+        "ottla produce orders orders.txt --key-separator : --header source=shop",
+        "ottla consume orders --until end --json | ottla produce payments --input json",
+        "ottla produce orders --input whole picture.png --key picture --json",
+    )
+)
+@click.argument("topic")
+@click.argument("files", nargs=-1, metavar="[FILE]...", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.option("-k", "--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
+@click.option("--key", metavar="TEXT", help="One key for all records.")
+@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for all records.")
+@click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="Send to this partition.")
+@click.option("--null", metavar="TEXT", help="Send values equal to TEXT as null (tombstones).")
+@click.option(
+    "-i",
+    "--input",
+    "form",
+    type=click.Choice(["lines", "json", "whole"]),
+    default="lines",
+    show_default=True,
+    help="One record per line, per JSON line as printed by `ottla consume --json`, or per whole FILE.",
+)
+@click.option("--keep-partition", is_flag=True, help="Send each JSON record to the partition that it names.")
+@delimiter_option
+@encoding_option
+@producer_options
+@click.option("-q", "--quiet", is_flag=True, help="Do not print the count and rate.")
+@json_option
+@bootstrap_option
+def produce(
+    topic: str,
+    files: tuple[str, ...],
+    key_separator: str | None,
+    key: str | None,
+    headers: tuple[str, ...],
+    partition: int | None,
+    null: str | None,
+    form: str,
+    keep_partition: bool,
+    delimiter: bytes,
+    encoding: str | None,
+    quiet: bool,
+    as_json: bool,
+    bootstrap: str,
+) -> None:
+    """Send records to TOPIC from FILEs or standard input, by default one per line.
+
+    An invalid line stops the command after all earlier lines are sent. A record may be as large as the topic allows, up
+    to max.request.size (100,000,000 bytes). --json reports counts, sizes and each partition's first and last offset.
+    """
+    if key_separator == "":
+        raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
+    if key_separator is not None and form != "lines":
+        raise click.UsageError(f"--key-separator cannot be used with --input {form}")
+    if delimiter != b"\n" and form == "whole":
+        raise click.UsageError("--delimiter cannot be used with --input whole")
+    if keep_partition and form != "json":
+        raise click.UsageError("--keep-partition requires --input json")
+    reader = InputReader(
+        key=None if key is None else key.encode("utf-8", "surrogateescape"),
+        key_separator=None if key_separator is None else _unescaped(key_separator),
+        headers=parse_headers(headers),
+        null=None if null is None else null.encode("utf-8", "surrogateescape"),
+        form=form,
+        partition=partition,
+        keep_partition=keep_partition,
+        delimiter=delimiter,
+        encoding=encoding,
+    )
+    settings = producer_settings()
+
+    async def work() -> int:
+        sender = TopicSender(bootstrap, topic, settings)
+        report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet)
+        try:
+            async with sender:
+                records = reader.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
+                problem = await sender.send_all(records)
+        except asyncio.CancelledError:
+            report.show(is_interrupted=True)
+            raise
+        report.show(problem)
+        if problem is None:
+            return DONE
+        return code_of(problem) if isinstance(problem, KafkaError) else FAILED
+
+    run(work())
+
+
+def _unescaped(text: str) -> bytes:
+    r"""Expand \t and \0."""
+    return text.replace("\\t", "\t").replace("\\0", "\0").encode("utf-8", "surrogateescape")
+
+
+class Report:
+    """The final summary, as a line on stderr or as JSON on stdout."""
+
+    def __init__(self, producer: Producer, topic: str, *, as_json: bool, is_quiet: bool) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._as_json = as_json
+        self._is_quiet = is_quiet
+        self._started = time.monotonic()
+
+    def show(self, problem: Exception | None = None, *, is_interrupted: bool = False) -> None:
+        """Print the summary and the error, if any. --quiet suppresses only a successful summary."""
+        producer = self._producer
+        seconds = time.monotonic() - self._started
+        rate = producer.delivered_count / seconds if seconds > 0 else 0.0
+        if self._as_json:
+            print_json(self._document(seconds, rate, problem))
+        elif not self._is_quiet or problem is not None or is_interrupted:
+            failed = f", {producer.failed_count:,} failed" if producer.failed_count else ""
+            say(f"{count_text(producer.delivered_count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
+        if problem is not None:
+            say_error(describe_error(problem) if isinstance(problem, KafkaError) else str(problem))
+
+    def _document(self, seconds: float, rate: float, problem: Exception | None) -> dict[str, object]:
+        written = sorted(self._producer.written.items())
+        return {
+            "topic": self._topic,
+            "records": self._producer.delivered_count,
+            # An oversized record may be refused before it reaches the producer.
+            "failed": self._producer.failed_count or int(isinstance(problem, MessageTooLarge)),
+            "bytes": sum(totals.size_bytes for _, totals in written),
+            "seconds": round(seconds, 6),
+            "records_per_second": round(rate),
+            "partitions": [
+                {
+                    "partition": partition.partition,
+                    "records": totals.records,
+                    "bytes": totals.size_bytes,
+                    "first_offset": totals.first_offset,
+                    "last_offset": totals.last_offset,
+                }
+                for partition, totals in written
+            ],
+            "error": problem.name if isinstance(problem, KafkaError) else None if problem is None else str(problem),
+        }

@@ -1,0 +1,84 @@
+"""Turn the input files of `ottla produce` into records."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
+from typing import BinaryIO, Final
+
+from ottla.cli.commands.produce.json_input import JsonParser
+from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.common.input_lines import read_lines, read_whole
+from ottla.cli.common.output import Refused
+from ottla.records.record import Headers
+
+_JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
+_JSON_ENVELOPE_BYTES: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class InputReader:
+    """The command's input options. `form` is "lines", "json" or "whole"."""
+
+    form: str
+    key: bytes | None
+    key_separator: bytes | None
+    headers: Headers
+    null: bytes | None
+    partition: int | None
+    keep_partition: bool
+    delimiter: bytes
+    encoding: str | None
+
+    async def read(
+        self, files: Sequence[str], max_record_bytes: int, max_request_bytes: int
+    ) -> AsyncIterator[Iterable[InputRecord]]:
+        """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
+        max_bytes = max_record_bytes
+        if self.form == "json":
+            max_bytes = min(max_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
+        for file in files:
+            source = "standard input" if file == "-" else file
+            try:
+                with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as stream:
+                    async for records in self._read_stream(stream, source, max_bytes):
+                        yield records
+            except OSError as error:
+                raise Refused(f"{source}: {error.strerror or error}") from None
+
+    async def _read_stream(self, stream: BinaryIO, source: str, max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
+        if self.form == "whole":
+            value = await read_whole(stream, source, max_bytes, self.encoding)
+            yield [InputRecord(source, self.key, value, self.headers, self.partition)]
+            return
+        parse = self._parse_line
+        if self.form == "json":
+            parse = JsonParser(self.key, self.headers, self.partition, keep_partition=self.keep_partition).parse
+        expects_nul = b"\0" in (self.key_separator or b"")
+        number = 1
+        async for lines in read_lines(
+            stream, source, max_bytes, delimiter=self.delimiter, encoding=self.encoding, expects_nul=expects_nul
+        ):
+            yield _parse_lazily(parse, lines, source, number)
+            number += len(lines)
+
+    def _parse_line(self, line: bytes, where: str) -> InputRecord | None:
+        key, value = self.key, line
+        if self.key_separator is not None:
+            key, separator, value = line.partition(self.key_separator)
+            if not separator:
+                if not line.strip():
+                    return None
+                raise Refused(f"{where}: no key separator {self.key_separator.decode(errors='replace')!r} found")
+        return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
+
+
+def _parse_lazily(
+    parse: Callable[[bytes, str], InputRecord | None], lines: list[bytes], source: str, first_number: int
+) -> Iterator[InputRecord]:
+    """Parse on demand, so that the lines before an invalid one are sent."""
+    for number, line in enumerate(lines, first_number):
+        if (record := parse(line, f"{source}, line {number}")) is not None:
+            yield record

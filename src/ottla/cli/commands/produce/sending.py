@@ -1,0 +1,187 @@
+"""Send input records to a topic so that a failure or a signal leaves a known prefix of the input delivered."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Self
+
+from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
+from ottla.cli.common.output import Refused, warn
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigResource
+from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.clock import SystemClock
+from ottla.errors import InvalidRecord, InvalidTimestamp, KafkaError, MessageTooLarge, UnknownTopicOrPartition
+from ottla.records.batch import HEADER_BYTES
+from ottla.records.record import Headers
+
+AUTO_CREATE_TIMEOUT_MS: Final = 900
+STALL_SECONDS: Final = 5.0
+"""After a stop signal, flushing is abandoned when nothing was delivered for this long."""
+
+_MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
+_MAX_HEADER_OVERHEAD_BYTES: Final = 10
+_TOPIC_DEFAULTS: Final = {
+    "max.message.bytes": "1048588",
+    "cleanup.policy": "delete",
+    "message.timestamp.before.max.ms": str(MAX_TIMESTAMP_MS),
+    "message.timestamp.after.max.ms": "3600000",
+}
+
+
+@dataclass(slots=True)
+class InputRecord:
+    """A record to send. `where` locates it in the input, for error messages."""
+
+    where: str
+    key: bytes | None
+    value: bytes | None
+    headers: Headers = ()
+    partition: int | None = None
+    timestamp_ms: int | None = None
+
+
+class _TopicRules:
+    """Predicts which records a topic may reject. Kafka's defaults stand in for settings that cannot be read."""
+
+    def __init__(self, configs: dict[str, str]) -> None:
+        configs = _TOPIC_DEFAULTS | configs
+        self.max_bytes = int(configs["max.message.bytes"])
+        self._needs_key = "compact" in configs["cleanup.policy"]
+        self._before_ms = int(configs["message.timestamp.before.max.ms"])
+        self._after_ms = int(configs["message.timestamp.after.max.ms"])
+        self._clock = SystemClock()
+
+    def may_reject(self, record: InputRecord) -> bool:
+        size = _MAX_BATCH_OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
+        for name, value in record.headers:
+            size += _MAX_HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"")
+        if size > self.max_bytes or (self._needs_key and record.key is None):
+            return True
+        return record.timestamp_ms is not None and not (
+            -self._before_ms <= record.timestamp_ms - self._clock.wall_ms() <= self._after_ms
+        )
+
+
+class TopicSender:
+    """A producer for one topic, used as an async context manager.
+
+    Attributes:
+        producer: The underlying producer, for its counts.
+        max_record_bytes: No larger record can be delivered, so readers need not buffer more.
+    """
+
+    def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings) -> None:
+        self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
+        self.max_record_bytes = settings.max_request_size
+        self._bootstrap = bootstrap
+        self._topic = topic
+        self._settings = settings
+        self._rules = _TopicRules({})
+        self._sending: asyncio.Task[None] | None = None
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.producer.start()
+            await self._check_topic()
+            await self._load_rules()
+        except BaseException:
+            await self.producer.abandon()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.producer.abandon()
+
+    async def _check_topic(self) -> None:
+        try:
+            await self.producer.partitions_of(self._topic, patience_ms=AUTO_CREATE_TIMEOUT_MS)
+        except UnknownTopicOrPartition:
+            raise Refused(
+                f"topic {self._topic!r} does not exist and was not created automatically; "
+                f"try: ottla topics create {self._topic}"
+            ) from None
+
+    async def _load_rules(self) -> None:
+        resource = ConfigResource.topic(self._topic)
+        entries = None
+        with suppress(KafkaError):  # producing does not require DescribeConfigs
+            async with Admin(self._bootstrap, cluster=cluster_settings()) as admin:
+                entries = (await admin.describe_configs([resource], list(_TOPIC_DEFAULTS))).get(resource)
+        if entries is None or isinstance(entries, KafkaError):
+            return
+        self._rules = _TopicRules({name: entry.value for name, entry in entries.items() if entry.value})
+        if "max.message.bytes" in entries and self._settings.compression_type == "none":
+            self.max_record_bytes = min(self.max_record_bytes, self._rules.max_bytes)
+
+    async def send_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+        """Deliver records up to the first failure, and return it. If cancelled, first deliver what has been read."""
+        try:
+            problem = await self._send_chunks(chunks)
+            await self.producer.flush()
+        except KafkaError as error:
+            return error
+        except asyncio.CancelledError:
+            await self._drain()
+            raise
+        return problem
+
+    async def _send_chunks(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+        try:
+            async for records in chunks:
+                self._sending = asyncio.create_task(self._send(records))
+                await asyncio.shield(self._sending)
+                if self.producer.failed_count:
+                    break  # flush raises the error
+        except MessageTooLarge as error:
+            return MessageTooLarge(
+                f"{str(error).rstrip('.')}; see the topic's max.message.bytes and -X max.request.size"
+            )
+        except (Refused, KafkaError) as error:
+            return error
+        return None
+
+    async def _send(self, records: Iterable[InputRecord]) -> None:
+        for record in records:
+            # A rejected record fails its whole batch while later batches succeed, so send a doubtful one on its own.
+            is_doubtful = self._rules.may_reject(record)
+            if is_doubtful:
+                await self.producer.flush()
+                if str(self._settings.acks) == "0":
+                    warn(f"{record.where}: the topic may reject this record, which acks=0 does not report")
+            try:
+                delivery = await self.producer.send(
+                    self._topic,
+                    record.value,
+                    key=record.key,
+                    partition=record.partition,
+                    headers=record.headers,
+                    timestamp_ms=record.timestamp_ms,
+                )
+                if is_doubtful:
+                    await self.producer.flush()
+                    await delivery
+            except (MessageTooLarge, InvalidRecord, InvalidTimestamp, UnknownTopicOrPartition) as error:
+                raise type(error)(f"{record.where}: {error}") from None
+
+    async def _drain(self) -> None:
+        async def finish() -> None:
+            try:
+                if self._sending is not None:
+                    await self._sending
+            finally:
+                await self.producer.flush()
+
+        finishing = asyncio.create_task(finish())
+        delivered = -1
+        while not finishing.done() and self.producer.delivered_count > delivered:
+            delivered = self.producer.delivered_count
+            await asyncio.wait([finishing], timeout=STALL_SECONDS)
+        if not finishing.done():
+            await self.producer.abandon()
+        (error,) = await asyncio.gather(finishing, return_exceptions=True)
+        if error is not None:
+            warn(f"some records that were read may not have been delivered: {error}")

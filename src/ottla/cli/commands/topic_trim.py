@@ -1,0 +1,108 @@
+"""`ottla topics trim`: delete the oldest records of a topic with DeleteRecords."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import click
+
+from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
+from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
+from ottla.client.admin.admin import Admin
+from ottla.clock import SystemClock
+from ottla.errors import KafkaError
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+
+
+@click.command(
+    epilog=examples(
+        "ottla topics trim orders --before @-7d", "ottla topics trim orders --before end --partition 0 --dry-run"
+    )
+)
+@click.argument("name")
+@click.option(
+    "-o",
+    "--before",
+    "--offset",
+    "before",
+    required=True,
+    metavar="WHERE",
+    help="The first record to keep: an offset, @TIME (@-7d, @2026-05-04), or end to delete all.",
+)
+@click.option(
+    "-p",
+    "--partition",
+    "partitions",
+    type=click.IntRange(min=0),
+    metavar="N",
+    multiple=True,
+    help="Only this partition.",
+)
+@click.option("-n", "--dry-run", is_flag=True, help="Show the new beginning offsets without deleting anything.")
+@json_option
+@bootstrap_option
+def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str) -> None:
+    """Permanently delete the records before an offset or a time.
+
+    Nothing is deleted if the offset is past the end of any selected partition.
+    """
+    timestamp_ms = parse_time(before[1:], SystemClock().wall_ms()) if before.startswith("@") else None
+    if timestamp_ms is None and before != "end" and not before.isdecimal():
+        raise click.BadParameter(f"expected OFFSET, @TIME or end, got {before!r}", param_hint="--before")
+
+    async def work() -> int:
+        async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            count = len((await admin.describe_topic(name)).partitions)
+            if partitions and max(partitions) >= count:
+                raise Refused(f"topic {name!r} has partitions 0 to {count - 1}, not {max(partitions)}")
+            selected = [TopicPartition(name, number) for number in sorted(set(partitions or range(count)))]
+            beginnings = await _offsets(admin, selected, EARLIEST_TIMESTAMP)
+            targets = await _targets(admin, selected, before, timestamp_ms)
+            targets = {partition: max(offset, beginnings[partition]) for partition, offset in targets.items()}
+            results: Mapping[TopicPartition, int | KafkaError] = (
+                targets if dry_run else await admin.delete_records(targets)
+            )
+        rows = [
+            (
+                name,
+                partition.partition,
+                beginnings[partition],
+                *((None, result.name) if isinstance(result, KafkaError) else (result, None)),
+            )
+            for partition, result in sorted(results.items())
+        ]
+        if as_json:
+            keys = ("topic", "partition", "previous_beginning_offset", "beginning_offset", "error")
+            print_json([dict(zip(keys, row, strict=True)) for row in rows])
+        else:
+            print_table(["topic", "partition", "previous beginning", "beginning"], [row[:-1] for row in rows])
+        if dry_run:
+            say("nothing was changed; omit --dry-run to apply")
+        return failed_rows((str(partition), result) for partition, result in results.items())
+
+    run(work())
+
+
+async def _targets(
+    admin: Admin, partitions: Sequence[TopicPartition], before: str, timestamp_ms: int | None
+) -> dict[TopicPartition, int]:
+    # Read the ends first, so that a record appended after the time lookup is never deleted.
+    ends = await _offsets(admin, partitions, LATEST_TIMESTAMP)
+    if timestamp_ms is not None:
+        found = await _offsets(admin, partitions, timestamp_ms)
+        return {partition: offset if offset >= 0 else ends[partition] for partition, offset in found.items()}
+    if before == "end":
+        return ends
+    for partition, end in ends.items():
+        if int(before) > end:
+            raise Refused(f"offset {before} is past the end of {partition} ({end}); nothing was deleted")
+    return dict.fromkeys(partitions, int(before))
+
+
+async def _offsets(admin: Admin, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
+    offsets = {}
+    for partition, result in (await admin.list_offsets(dict.fromkeys(partitions, timestamp_ms))).items():
+        if isinstance(result, KafkaError):
+            raise result
+        offsets[partition] = result.offset
+    return offsets

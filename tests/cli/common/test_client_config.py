@@ -1,0 +1,72 @@
+"""Client properties on the command line: -X, --config, profiles and -v."""
+
+import json
+
+import pytest
+
+from ottla.client.profiles import profile_path
+from tests.cli.commands import test_commands
+from tests.cli.commands.test_commands import DEAD
+from tests.support.process import command, refused
+
+address = test_commands.address
+ottla = test_commands.ottla
+
+
+def test_precedence(ottla, address, tmp_path):
+    file = tmp_path / "client.properties"
+    file.write_text(f"metadata.broker.list={address}\n")
+    ottla("profiles", "set", "dead", f"bootstrap.servers={DEAD}")
+    words = ["topics", "create", "t", "--validate-only"]
+    for flag, value, code in [
+        ("--profile", "dead", 3),
+        ("--config", str(file), 0),
+        ("-X", f"bootstrap.servers={DEAD}", 3),
+        ("-b", f"PLAINTEXT://{address}", 0),
+    ]:
+        words += [flag, value]
+        assert ottla(*words).code == code, words
+
+
+def test_flags_override_properties_only_when_given(ottla):
+    ottla("topics", "create", "sizes")
+    words = ("produce", "sizes", "--json", "-X", "compression.codec=gzip")
+    sizes = [json.loads(ottla(*words, *flags, stdin=b"x" * 5000).out)["bytes"] for flags in ((), ("-z", "none"))]
+    assert sizes[0] < 500 < sizes[1]
+    assert ottla("consume", "sizes", "-u", "end", "-X", "auto.offset.reset=latest")[:2] == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("flags", "code", "message"),
+    [
+        ("-X linger.sm=1", 0, "did you mean linger.ms?"),
+        ("-X linger.ms=soon", 2, "linger.ms: expected a number"),
+        ("-X SECURITY_PROTOCOL=SSL", 2, "did you mean security.protocol?"),
+        ("--config missing", 2, "cannot read missing"),
+        ("--profile missing", 2, "does not exist"),
+        ("--profile ../outside", 2, "invalid profile name"),
+    ],
+)
+def test_mistakes_are_named(ottla, flags, code, message):
+    result = ottla("topics", "list", *flags.split())
+    assert (result.code, message in result.err) == (code, True)
+
+
+def test_profiles_are_private(ottla):
+    ottla("profiles", "set", "private", "client.id=ann", "sasl.password=hunter2", "acks=1")
+    ottla("profiles", "set", "private", "--unset", "request.required.acks")
+    assert profile_path("private").stat().st_mode & 0o777 == 0o600
+    assert json.loads(ottla("profiles", "show", "private", "--json").out) == {"client.id": "ann", "sasl.password": None}
+
+
+def test_the_trace_shows_requests_and_errors(ottla, address):
+    err = ottla("topics", "delete", "missing", "-v").err
+    assert f"-> {address} DeleteTopics v" in err
+    assert " ms: UNKNOWN_TOPIC_OR_PARTITION" in err
+
+
+def test_serve_refuses_utf16(tmp_path):
+    file = tmp_path / "server.properties"
+    file.write_text("log.retention.ms=-1\n", encoding="utf-16")
+    code, err = refused([*command(tmp_path / "data"), str(file)])
+    assert (code, str(file) in err, "save it as UTF-8" in err) == (2, True, True)

@@ -1,0 +1,137 @@
+"""Long-running commands under a supervisor's signals, in stalled pipelines, and through a broker restart."""
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from ottla.commitlog import check_log
+from ottla.testing.cluster import broker_in_thread
+from tests.cli.commands import test_commands
+from tests.support.process import started
+
+ottla = test_commands.ottla
+SIGNALS = [signal.SIGTERM, signal.SIGHUP]
+LINES = b"".join(b"%099d\n" % number for number in range(3000))
+
+
+@pytest.fixture(scope="module")
+def address():
+    with broker_in_thread({"group.initial.rebalance.delay.ms": "0"}) as running:
+        yield running.address
+
+
+@pytest.fixture
+def spawn(ottla):
+    with ExitStack() as stack:
+
+        def start(words, stdin=subprocess.DEVNULL):
+            # Undo an inherited nohup.
+            previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)
+            stack.callback(signal.signal, signal.SIGHUP, previous)
+            process = stack.enter_context(
+                subprocess.Popen(
+                    [sys.executable, "-m", "ottla", *words.split()],
+                    stdin=stdin,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.PIPE,
+                    bufsize=0,
+                )
+            )
+            stack.callback(process.kill)
+            return process
+
+        yield start
+
+
+def read_until(stream, text):
+    while select.select([stream], [], [], 40)[0] and (line := stream.readline()):
+        if text in line:
+            return
+    pytest.fail(f"{text!r} did not appear")
+
+
+def signal_until_exit(process, number):
+    deadline = time.monotonic() + 25
+    while process.poll() is None and time.monotonic() < deadline:
+        process.send_signal(number)
+        time.sleep(0.002)
+    return process.returncode
+
+
+@pytest.mark.parametrize("number", SIGNALS)
+def test_serve_stops_cleanly_under_repeated_signals(spawn, tmp_path, number):
+    process = spawn(f"serve --data {tmp_path} --listen 127.0.0.1:0")
+    read_until(process.stdout, b"ready")
+    process.stderr.close()
+    assert signal_until_exit(process, number) == 0
+    assert (tmp_path / ".kafka_cleanshutdown").exists()
+
+
+def test_produce_delivers_what_it_has_read_from_a_non_blocking_pipe(ottla, spawn):
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    process = spawn("produce lingering --linger-ms 100000", stdin=reading)
+    for data in (b"one\n", b"two\nincomplete"):
+        os.write(writing, data)
+        while process.poll() is None and select.select([reading], [], [], 0)[0]:
+            time.sleep(0.01)
+    assert signal_until_exit(process, signal.SIGTERM) == 143
+    os.close(reading)
+    os.close(writing)
+    assert ottla("consume", "lingering", "-u", "end").out == "one\ntwo\n"
+
+
+@pytest.mark.parametrize("number", SIGNALS)
+def test_a_member_with_a_stalled_reader_rebalances_and_commits_what_it_wrote(ottla, spawn, number):
+    name = number.name
+    ottla("produce", name, stdin=LINES)
+    ottla("produce", "other", stdin=b"other\n")
+    process = spawn(f"consume {name} -g {name} -X heartbeat.interval.ms=100")
+    assert select.select([process.stdout], [], [], 40)[0]
+    assert ottla("consume", "other", "-g", name, "-n", "1").out == "other\n"
+    for _ in range(2):
+        read_until(process.stderr, b"reading")
+    assert signal_until_exit(process, number) == 128 + number
+    first = process.stdout.read()
+    assert "Empty" in ottla("groups", "describe", name).out
+    rest = ottla("consume", name, "-g", name, "-n", str(3000 - first.count(b"\n"))).out
+    assert first + rest.encode() == LINES
+
+
+def test_an_idle_consumer_ends_with_its_reader(ottla, spawn):
+    ottla("produce", "idle", stdin=b"only\n")
+    process = spawn("consume idle")
+    read_until(process.stdout, b"only")
+    process.stdout.close()
+    assert process.wait(20) == 0
+
+
+def test_append_outlives_its_reader(spawn, tmp_path):
+    (tmp_path / "lines").write_bytes(LINES)
+    with (tmp_path / "lines").open() as lines:
+        process = spawn(f"commitlog append {tmp_path / 'log'}", stdin=lines)
+    process.stdout.close()
+    assert (process.wait(30), check_log(str(tmp_path / "log")).count) == (0, 3000)
+
+
+def test_following_consumers_outlast_a_restart(ottla, spawn, tmp_path):
+    with started(tmp_path, "group.initial.rebalance.delay.ms=0") as broker:
+        ottla("produce", "t", "-b", broker.address, stdin=b"before\n")
+        common = f"consume t -b {broker.address} -X default.api.timeout.ms=1500 -X heartbeat.interval.ms=100"
+        consumers = [spawn(f"{common} {flags}") for flags in ("", "-g old", "-g new --protocol consumer")]
+        for consumer in consumers:
+            read_until(consumer.stdout, b"before")
+    for consumer in consumers:
+        read_until(consumer.stderr, b"retrying")
+    with pytest.raises(subprocess.TimeoutExpired):
+        consumers[0].wait(3)  # longer than the client's own retries
+    with started(tmp_path, listen=broker.address):
+        ottla("produce", "t", "-b", broker.address, stdin=b"after\n")
+        for consumer in consumers:
+            read_until(consumer.stdout, b"after")
