@@ -16,7 +16,7 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import TimeSlices
-from ottla.dialects.kafka.handlers.produce import RUN_REQUESTS
+from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import AT_ONCE_ELEMENTS, HELD_BYTES, MOST_ELEMENTS, KafkaSession
