@@ -140,7 +140,7 @@ def test_a_node_that_moves_while_it_is_connected_to_is_not_kept() -> None:
             return broker.usual(request)
 
         scripted.reply(ApiKey.API_VERSIONS, move)
-        with pytest.raises(ConnectionLost, match="moved away"):
+        with pytest.raises(ConnectionLost, match="changed its address"):
             await cluster.connection_to(2)
         assert (await cluster.connection_to(2)).address == "moved:1"
         await cluster.close()

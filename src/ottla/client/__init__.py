@@ -1,12 +1,9 @@
-"""Producer, consumer and admin client for any Kafka-compatible cluster, on asyncio and fully typed.
+"""Typed asyncio producer, consumer and admin client for any Kafka-compatible cluster.
 
     from ottla.client import Admin, Consumer, Producer
 
-`ottla.client.sync` has the same for scripts without an event loop. Errors are `ottla.errors.KafkaError`s, each with
-Kafka's `name` and `code`; those that no broker sent are in `ottla.client.errors`.
-
-A name is imported when it is first asked for: a program that only produces does not wait for consumers and groups, and
-a command's help for nothing.
+`ottla.client.sync` has blocking equivalents. Cluster errors are `ottla.errors.KafkaError`s with Kafka's `name` and
+`code`; those raised by the client itself are in `ottla.client.errors`. Names are imported lazily to keep startup fast.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""A cluster as a client sees it: brokers, topics, leaders, and one connection to each broker that is needed.
+"""The client's view of a cluster: cached metadata and connections to brokers.
 
-Keeps what Metadata answered and refreshes it when asked to or when it grows old; finds the way in through the bootstrap
-addresses, and again through them when no known broker can be reached any more (KIP-899), when a broker asks for it, or
-when no broker has answered for long (KIP-1102). A node id that turns up at another address gets a new connection.
-`dialer` keeps the pauses between attempts at the same address; what is worth another one, callers decide with `retry`.
+Metadata is refreshed on demand and periodically. The client returns to the bootstrap addresses when no known broker is
+reachable (KIP-899), when a broker requests it, or after a long time without metadata (KIP-1102). A broker that changes
+its address gets a new connection.
 """
 
 from __future__ import annotations
@@ -41,7 +40,19 @@ M = TypeVar("M", bound=Message)
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """How a client deals with a cluster. Names and defaults are those of Kafka's clients."""
+    """Connection, retry and metadata settings, with the names and defaults of Kafka's clients.
+
+    Attributes:
+        connection: Client id, timeouts and security.
+        retry_backoff_ms: The delay before the first retry. It doubles with each failure.
+        retry_backoff_max_ms: The longest delay between retries.
+        reconnect_backoff_ms: The delay before the first reconnect. It doubles with each failure.
+        reconnect_backoff_max_ms: The longest delay between reconnects.
+        metadata_max_age_ms: The interval of periodic metadata refreshes.
+        metadata_recovery_rebootstrap_trigger_ms: Bootstrap again after this long without a Metadata response.
+        api_timeout_ms: How long a call retries (Kafka's default.api.timeout.ms).
+        allow_auto_create_topics: Whether looking up a missing topic may create it.
+    """
 
     connection: ConnectionSettings = field(default_factory=ConnectionSettings)
     retry_backoff_ms: int = 100
@@ -50,14 +61,12 @@ class ClusterSettings:
     reconnect_backoff_max_ms: int = 1_000
     metadata_max_age_ms: int = 300_000
     metadata_recovery_rebootstrap_trigger_ms: int = 300_000
-    """Without an answer to Metadata for so long, what is known is dropped for the bootstrap addresses."""
     api_timeout_ms: int = 60_000
-    """How long a call that is worth another attempt goes on trying (Kafka's default.api.timeout.ms)."""
     allow_auto_create_topics: bool = True
 
 
 class Cluster:
-    """The one object through which producer, consumer and admin talk to brokers."""
+    """Routes the requests of one producer, consumer or admin client to brokers."""
 
     def __init__(self, bootstrap: str | Iterable[str], settings: ClusterSettings | None = None) -> None:
         self.settings = settings or ClusterSettings()
@@ -70,25 +79,25 @@ class Cluster:
         self._names: dict[TopicId, str] = {}
         self._wanted: set[str] = set()
         self._connections: dict[tuple[int, str], Connection] = {}
-        self._entry: Connection | None = None
+        self._bootstrap_connection: Connection | None = None
         self._opening: dict[tuple[int, str], asyncio.Task[Connection]] = {}
         self._refreshing: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
-        self._asking_since: float | None = None
+        self._refreshing_since: float | None = None
         self._retry_backoff = Backoff(self.settings.retry_backoff_ms, self.settings.retry_backoff_max_ms)
         self._dialer = Dialer(
             self.settings.connection,
             Backoff(self.settings.reconnect_backoff_ms, self.settings.reconnect_backoff_max_ms),
         )
 
-    # ---- life
+    # ---- lifecycle
 
     async def start(self) -> None:
-        """Reach the cluster once. Raises `ClusterUnreachable` when no bootstrap address answers."""
+        """Fetch the initial metadata. Raises `ClusterUnreachable` if no bootstrap address responds."""
         await self.refresh()
 
     async def close(self) -> None:
-        """Close every connection and stop what is going on in the background."""
+        """Close all connections and stop background tasks. Pending calls raise `ClientClosed`."""
         if self._age_timer is not None:
             self._age_timer.cancel()
         tasks: list[asyncio.Task[Connection] | asyncio.Task[None]] = [*self._opening.values()]
@@ -98,23 +107,23 @@ class Cluster:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         connections = [*self._connections.values()]
-        if self._entry is not None:
-            connections.append(self._entry)
+        if self._bootstrap_connection is not None:
+            connections.append(self._bootstrap_connection)
         self._connections.clear()
         await asyncio.gather(*(connection.close() for connection in connections))
 
     # ---- connections
 
     def open_connection_to(self, node_id: int, channel: str = "") -> Connection | None:
-        """Return the connection when it stands, None when it would have to be opened."""
+        """Return the connection to a broker if it is already open."""
         connection = self._connections.get((node_id, channel))
         return connection if connection is not None and connection.is_open else None
 
     async def connection_to(self, node_id: int, channel: str = "") -> Connection:
-        """Return a connection to a broker, opening it when needed.
+        """Return a connection to a broker, opening it if necessary.
 
-        `channel` names a connection beside the usual one, for what may keep a broker busy for long (fetches).
-        Raises `ConnectionLost`, `LeaderNotAvailable` for a node id that is not in the metadata.
+        `channel` selects a separate connection for long requests such as fetches. Raises `ConnectionLost`, or
+        `LeaderNotAvailable` for an unknown node id.
         """
         connection = self.open_connection_to(node_id, channel)
         if connection is not None:
@@ -135,7 +144,7 @@ class Cluster:
         now_at = self.brokers.get(key[0])
         if now_at is None or (now_at.host, now_at.port) != (broker.host, broker.port):
             connection.abandon()
-            raise ConnectionLost(str(broker), f"broker {key[0]} moved away meanwhile")
+            raise ConnectionLost(str(broker), f"broker {key[0]} changed its address")
         connection.on_lost = lambda lost: self._forget(key, lost)
         self._connections[key] = connection
         return connection
@@ -143,20 +152,20 @@ class Cluster:
     def _opened(self, key: tuple[int, str], task: asyncio.Task[Connection]) -> None:
         del self._opening[key]
         if not task.cancelled():
-            task.exception()  # seen here too, when whoever asked has stopped waiting
+            task.exception()  # mark it as retrieved: the caller may have been cancelled
 
     def _forget(self, key: tuple[int, str], lost: Connection) -> None:
         if self._connections.get(key) is lost:
             del self._connections[key]
 
     async def any_connection(self) -> Connection:
-        """Return a connection to whichever broker can be had, an open and idle one first.
+        """Return a connection to any broker, preferring the least busy open one.
 
-        Raises `ClusterUnreachable` when neither a known broker nor a bootstrap address can be reached.
+        Raises `ClusterUnreachable` if neither a known broker nor a bootstrap address is reachable.
         """
         usable = [connection for (_, channel), connection in self._connections.items() if not channel]
-        if self._entry is not None:
-            usable.append(self._entry)
+        if self._bootstrap_connection is not None:
+            usable.append(self._bootstrap_connection)
         usable = [connection for connection in usable if connection.is_open]
         if usable:
             return min(usable, key=lambda connection: connection.in_flight)
@@ -168,36 +177,38 @@ class Cluster:
                 failures[error.address] = error.reason
             except KafkaError as error:
                 failures[f"broker {node_id}"] = str(error)
-        return await self._enter(failures)
+        return await self._connect_to_bootstrap(failures)
 
-    def _start_over(self) -> None:
+    def _rebootstrap(self) -> None:
         """Forget brokers and topics; the next request goes through a bootstrap address."""
-        for connection in [*self._connections.values(), *([] if self._entry is None else [self._entry])]:
+        for connection in [
+            *self._connections.values(),
+            *([] if self._bootstrap_connection is None else [self._bootstrap_connection]),
+        ]:
             connection.abandon()
         self._connections.clear()
-        self._entry = None
+        self._bootstrap_connection = None
         self.brokers = {}
         self.topics.clear()
         self._names.clear()
 
-    async def _enter(self, failures: dict[str, str]) -> Connection:
-        """Come in through a bootstrap address. The connection serves until brokers have their own."""
+    async def _connect_to_bootstrap(self, failures: dict[str, str]) -> Connection:
+        """Connect to the first reachable bootstrap address."""
         for host, port in self._bootstrap:
             try:
-                self._entry = await self._dialer.connect(host, port)
+                self._bootstrap_connection = await self._dialer.connect(host, port)
             except ConnectionLost as error:
                 failures[error.address] = error.reason
             except KafkaError as error:
                 failures[format_address(host, port)] = str(error)
             else:
-                return self._entry
+                return self._bootstrap_connection
         raise ClusterUnreachable(failures)
 
     async def call(self, api_key: ApiKey, request: Message, response_type: type[M], node_id: int | None = None) -> M:
-        """Ask one broker, or any when `node_id` is None, trying again when the connection fails.
+        """Send a request to a broker (any if `node_id` is None), retrying on connection failures.
 
-        Before a certain broker is tried again the metadata is refreshed: it may have moved, or be gone for good.
-        Errors inside the response are the caller's business. Raises `ConnectionLost`, `ClusterUnreachable`,
+        Error codes in the response are left to the caller. Raises `ConnectionLost`, `ClusterUnreachable` or
         `UnsupportedVersion`.
         """
         deadline = self.deadline()
@@ -217,27 +228,27 @@ class Cluster:
                     if node_id not in self.brokers:
                         raise
 
-    # ---- waiting
+    # ---- backoff
 
     def deadline(self) -> float:
-        """The loop's time at which a call that starts now gives up."""
+        """Return the loop time at which a call that starts now stops retrying."""
         return asyncio.get_running_loop().time() + self.settings.api_timeout_ms / 1000
 
     async def pause(self, attempt: int, deadline: float, error: KafkaError) -> None:
-        """Wait before attempt number `attempt` + 1; raises `error` when that would come after `deadline`."""
+        """Back off after `attempt` failures, or raise `error` if that would pass `deadline`."""
         seconds = self._retry_backoff.delay_seconds(attempt, random.random)
         if asyncio.get_running_loop().time() + seconds > deadline:
             raise error
         await asyncio.sleep(seconds)
 
     def retry_delay_seconds(self, attempt: int) -> float:
-        """The pause after so many failures of one request."""
+        """Return the backoff after `attempt` failures."""
         return self._retry_backoff.delay_seconds(attempt, random.random)
 
     # ---- metadata
 
     def leader_of(self, partition: TopicPartition) -> int | None:
-        """Return the leader's node id, None when the metadata at hand names none."""
+        """Return the leader's node id from cached metadata, or None."""
         topic = self.topics.get(partition.topic)
         if topic is None or not 0 <= partition.partition < len(topic.partitions):
             return None
@@ -245,22 +256,21 @@ class Cluster:
         return leader if leader in self.brokers else None
 
     def leader_epoch_of(self, partition: TopicPartition) -> int:
-        """Return the epoch of the leader that `leader_of` gives, -1 where the cluster counts none."""
+        """Return the cached leader epoch, or -1 if the cluster reports none."""
         return self.topics[partition.topic].partitions[partition.partition].leader_epoch
 
     def topic_name(self, topic_id: TopicId) -> str | None:
-        """Return the name that the metadata at hand gives to an id."""
+        """Return the cached name of a topic id."""
         return self._names.get(topic_id)
 
     def want(self, topics: Iterable[str]) -> None:
-        """Have these topics in every refresh from now on."""
+        """Include these topics in future refreshes."""
         self._wanted.update(topics)
 
     async def topic(self, name: str, patience_ms: int | None = None) -> TopicInfo:
-        """Return a topic, asking the cluster when it is not known yet, until it appears.
+        """Return a topic's metadata, fetching it if necessary.
 
-        Raises `UnknownTopicOrPartition` and the like when it is not there after `patience_ms`
-        (default: `api_timeout_ms`), and at once for an error that waiting does not mend.
+        Raises the topic's error after `patience_ms` (default: `api_timeout_ms`), or at once if it is not retriable.
         """
         loop = asyncio.get_running_loop()
         patience = self.settings.api_timeout_ms if patience_ms is None else patience_ms
@@ -278,7 +288,7 @@ class Cluster:
         return topic
 
     def refresh_soon(self) -> asyncio.Task[None]:
-        """Start a refresh in the background unless one is under way, and return it."""
+        """Return the running background refresh, starting one if there is none."""
         task = self._refreshing
         if task is None or task.done():
             task = self._refreshing = asyncio.get_running_loop().create_task(self._refresh())
@@ -286,28 +296,28 @@ class Cluster:
         return task
 
     async def refresh(self) -> None:
-        """Ask for brokers and wanted topics now. Raises `ClusterUnreachable` and the like."""
+        """Refresh the brokers and all topics in use. Raises `KafkaError`."""
         task = self._refreshing
         if task is not None and not task.done():
-            await asyncio.wait([task])  # it may have begun before the caller's topic was wanted
+            await asyncio.wait([task])  # it may not include the caller's topics
         await asyncio.shield(self.refresh_soon())
 
     async def _refresh(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._asking_since is None:
-            self._asking_since = loop.time()
-        elif loop.time() - self._asking_since >= self.settings.metadata_recovery_rebootstrap_trigger_ms / 1000:
-            self._asking_since = loop.time()
-            self._start_over()
+        if self._refreshing_since is None:
+            self._refreshing_since = loop.time()
+        elif loop.time() - self._refreshing_since >= self.settings.metadata_recovery_rebootstrap_trigger_ms / 1000:
+            self._refreshing_since = loop.time()
+            self._rebootstrap()
         names = sorted(self._wanted)
         self.update(await self.ask_metadata(names, allow_auto_create=self.settings.allow_auto_create_topics))
-        self._asking_since = None
+        self._refreshing_since = None
         if self._age_timer is not None:
             self._age_timer.cancel()
         self._age_timer = loop.call_later(self.settings.metadata_max_age_ms / 1000, self.refresh_soon)
 
     async def ask_metadata(self, names: Sequence[str] | None, *, allow_auto_create: bool = False) -> MetadataResponse:
-        """Return the cluster's answer about these topics, all of them when None; keeps nothing."""
+        """Fetch metadata for these topics (all if None) without caching it."""
         topics = None if names is None else [MetadataRequestTopic(name=name) for name in names]
         request = MetadataRequest(topics=topics, allow_auto_topic_creation=allow_auto_create)
         deadline = self.deadline()
@@ -319,12 +329,12 @@ class Cluster:
                 return response
             if not isinstance(error, RebootstrapRequired):
                 raise error
-            self._start_over()
+            self._rebootstrap()
             attempt += 1
             await self.pause(attempt, deadline, error)
 
     def update(self, response: MetadataResponse) -> None:
-        """Take over what a broker answered: its brokers replace ours, its topics replace ours of the same name."""
+        """Replace the cached brokers, and the cached topics that the response names."""
         if response.cluster_id is not None:
             self.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
@@ -346,20 +356,17 @@ class Cluster:
     def learn_leader(
         self, partition: TopicPartition, leader: int, leader_epoch: int, addresses: Iterable[BrokerAddress]
     ) -> bool:
-        """Take over a leader that a broker's answer names where it is not the leader itself (KIP-951).
-
-        False when that is no news, or does not say where the leader is.
-        """
+        """Apply the leader hint of an error response (KIP-951). Return False if it is stale or has no address."""
         topic = self.topics.get(partition.topic)
         if topic is None or leader < 0 or partition.partition >= len(topic.partitions):
             return False
         known = topic.partitions[partition.partition]
         if leader_epoch <= known.leader_epoch:
             return False
-        told = {address.node_id: address for address in addresses}
-        if leader not in self.brokers and leader not in told:
+        hinted = {address.node_id: address for address in addresses}
+        if leader not in self.brokers and leader not in hinted:
             return False
-        self._update_brokers({**self.brokers, **told})
+        self._update_brokers({**self.brokers, **hinted})
         partitions = list(topic.partitions)
         partitions[partition.partition] = known._replace(leader=leader, leader_epoch=leader_epoch)
         self.topics[partition.topic] = topic._replace(partitions=tuple(partitions))
@@ -386,4 +393,4 @@ class Cluster:
 
 def _mark_seen(task: asyncio.Task[None]) -> None:
     if not task.cancelled():
-        task.exception()  # a refresh in the background that fails is tried again by whoever needs it
+        task.exception()  # callers that need the metadata retry

@@ -1,7 +1,6 @@
-"""What can go wrong between a client and a cluster before any broker has a say.
+"""Errors raised by the client itself. Errors returned by brokers are in `ottla.errors`.
 
-These have Kafka's own names and codes for the same troubles (NETWORK_EXCEPTION, REQUEST_TIMED_OUT), so that one
-`except KafkaError` serves, and remember the addresses that were tried. What brokers answer is in `ottla.errors`.
+They subclass the closest Kafka error, so `except KafkaError` catches both kinds. All can be pickled.
 """
 
 from __future__ import annotations
@@ -20,9 +19,11 @@ from ottla.model import TopicPartition
 
 
 class ConnectionLost(NetworkException):
-    """A connection could not be made, or ended while an answer was due, or because one did not come in time.
+    """A connection failed to open, closed with a request in flight, or timed out.
 
-    `address` is HOST:PORT, `reason` a few words.
+    Attributes:
+        address: The broker's HOST:PORT.
+        reason: A short description.
     """
 
     def __init__(self, address: str, reason: str) -> None:
@@ -32,7 +33,11 @@ class ConnectionLost(NetworkException):
 
 
 class ClusterUnreachable(NetworkException):
-    """No address of the cluster could be reached. `failures` says for each address why."""
+    """No broker or bootstrap address is reachable.
+
+    Attributes:
+        failures: The reason for each address.
+    """
 
     def __init__(self, failures: Mapping[str, str]) -> None:
         super().__init__("; ".join(f"{address}: {reason}" for address, reason in failures.items()))
@@ -44,17 +49,18 @@ class DeliveryExpired(RequestTimedOut):
 
 
 class RefusedWithBatch(InvalidRecord):
-    """Nothing is wrong with this record, but with another one of its batch: none was written, send it again."""
+    """A valid record was not written because another record in its batch was rejected. Send it again."""
 
 
 class BufferFull(RequestTimedOut):
-    """No room for another record came free within max.block.ms."""
+    """The producer's buffer stayed full for max.block.ms."""
 
 
 class LogTruncated(OffsetOutOfRange):
-    """Records that were read are gone: another broker took the lead without them, and no default says where to go on.
+    """A new leader lacks records that were already consumed, and `auto_offset_reset` is "none".
 
-    `divergent_offset` is the first offset that differs, -1 when the leader cannot tell.
+    Attributes:
+        divergent_offset: The first offset that differs, or -1 if unknown.
     """
 
     def __init__(self, message: str, divergent_offset: int = -1) -> None:
@@ -63,7 +69,7 @@ class LogTruncated(OffsetOutOfRange):
 
 
 class NotAssigned(LookupError):
-    """A consumer was asked about a partition that it does not read."""
+    """The operation needs a partition that is not assigned to this consumer."""
 
 
 def about_partition(partition: TopicPartition, error: KafkaError) -> KafkaError:
@@ -76,7 +82,7 @@ def about_partition(partition: TopicPartition, error: KafkaError) -> KafkaError:
 
 
 def raise_error(code: int, message: str | None = None) -> None:
-    """Raise what a broker answered, unless that is no error."""
+    """Raise the `KafkaError` for a response's error code, unless the code is 0."""
     error = error_for_code(code, message)
     if error is not None:
         raise error

@@ -1,8 +1,4 @@
-"""Offsets by time, asked of the leaders: beginnings, ends, and the first record at or after a moment.
-
-Consumer and admin share this. Partitions are grouped by leader and asked at once; those whose leader moved are asked
-again after fresh metadata, until the time for a call is over.
-"""
+"""Offset lookup by timestamp (ListOffsets), shared by the consumer and the admin client."""
 
 from __future__ import annotations
 
@@ -25,7 +21,7 @@ from ottla.protocol.messages.list_offsets import (
 
 
 class OffsetAndTimestamp(NamedTuple):
-    """An answer; `offset` is -1 when no record is that late, `timestamp_ms` and `leader_epoch` -1 when not told."""
+    """A lookup result. `offset` is -1 if no record is late enough; the other fields are -1 if not reported."""
 
     offset: int
     timestamp_ms: int
@@ -40,10 +36,19 @@ async def list_offsets(
     timestamps_ms: Mapping[TopicPartition, int],
     isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
 ) -> OffsetResults:
-    """Return for each partition the offset for its timestamp, or why there is none.
+    """Look up offsets at the partition leaders.
 
-    A timestamp may be one of `model`'s special ones (`LATEST_TIMESTAMP`, `EARLIEST_TIMESTAMP`, ...). Under
-    READ_COMMITTED the end is the last stable offset. Raises `ClusterUnreachable`.
+    Args:
+        cluster: The cluster to query.
+        timestamps_ms: A timestamp, `LATEST_TIMESTAMP` or another special value for each partition.
+        isolation_level: With READ_COMMITTED, the latest offset is the last stable offset.
+        deadline: The loop time at which retries stop; by default after `api_timeout_ms`.
+
+    Returns:
+        The offset or error of each partition.
+
+    Raises:
+        ClusterUnreachable: No broker is reachable.
     """
     answers: OffsetResults = {}
     left = dict(timestamps_ms)

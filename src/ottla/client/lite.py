@@ -1,10 +1,8 @@
-"""A client for listeners that speak the lite dialect: one question, one connection, as the protocol has it.
+"""A blocking client for the lite protocol, which uses one connection per request.
 
-    client = LiteClient("localhost", 9095)
-    offset = client.produce("events", 0, [b"hello"])
-    values = client.fetch("events", 0, offset)
-
-A refusal is raised as the `KafkaError` that it names; an answer that is not whole as `NetworkException`.
+client = LiteClient("localhost", 9095)
+offset = client.produce("events", 0, [b"hello"])
+values = client.fetch("events", 0, offset)
 """
 
 from __future__ import annotations
@@ -17,21 +15,47 @@ from ottla.errors import NetworkException, error_for_code
 
 
 class LiteClient:
-    """Each call blocks until there is an answer, or until `timeout_seconds` have gone without a byte."""
+    """A client for one lite listener.
+
+    Every method raises the broker's `KafkaError`, `NetworkException` for a truncated response, or `OSError`.
+
+    Args:
+        host: The listener's host.
+        port: The listener's port.
+        timeout_seconds: How long a call waits without receiving data.
+    """
 
     def __init__(self, host: str, port: int, *, timeout_seconds: float = 10.0) -> None:
         self._address = (host, port)
         self._timeout_seconds = timeout_seconds
 
     def produce(self, topic: str, partition: int, values: Sequence[bytes]) -> int:
-        """Append values and return the offset of the first; they are all there or none is."""
+        """Append records atomically.
+
+        Args:
+            topic: The topic name.
+            partition: The partition number.
+            values: The record values.
+
+        Returns:
+            The offset of the first record.
+        """
         records = b"".join(struct.pack(">I", len(value)) + value for value in values)
-        answer = self._ask(1, topic, struct.pack(">II", partition, len(values)) + records, 12)
-        return _number(answer[4:12])
+        response = self._request(1, topic, struct.pack(">II", partition, len(values)) + records, 12)
+        return _number(response[4:12])
 
     def fetch(self, topic: str, partition: int, start_offset: int) -> list[bytes]:
-        """Return the values from an offset on, as far as one answer holds them."""
-        return _values(self._ask(2, topic, struct.pack(">IQ", partition, start_offset), 4))
+        """Read records without waiting.
+
+        Args:
+            topic: The topic name.
+            partition: The partition number.
+            start_offset: The first offset to read.
+
+        Returns:
+            As many values as fit in one response.
+        """
+        return _values(self._request(2, topic, struct.pack(">IQ", partition, start_offset), 4))
 
     def fetch_wait(
         self,
@@ -43,49 +67,77 @@ class LiteClient:
         min_records: int = 1,
         max_bytes: int = 1 << 20,
     ) -> list[bytes]:
-        """Return the values from an offset on; waits until there are so many, or for so long."""
+        """Read records, waiting for them if necessary.
+
+        Args:
+            topic: The topic name.
+            partition: The partition number.
+            start_offset: The first offset to read.
+            max_wait_ms: The longest wait.
+            min_records: Return as soon as this many records are available.
+            max_bytes: The size limit of the response.
+
+        Returns:
+            The values, possibly none.
+        """
         body = struct.pack(">IQIII", partition, start_offset, max_wait_ms, min_records, max_bytes)
-        return _values(self._ask(4, topic, body, 4))
+        return _values(self._request(4, topic, body, 4))
 
     def create_topic(self, topic: str, partitions: int) -> int:
-        """Create a topic, or leave it as it is; returns how many partitions it has."""
-        return _number(self._ask(3, topic, struct.pack(">I", partitions), 4))
+        """Create a topic unless it exists.
+
+        Args:
+            topic: The topic name.
+            partitions: The partition count of a new topic.
+
+        Returns:
+            The topic's actual partition count.
+        """
+        return _number(self._request(3, topic, struct.pack(">I", partitions), 4))
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
-        """Return the first offset that there is, and the one that comes next."""
-        answer = self._ask(5, topic, struct.pack(">I", partition), 16)
-        return _number(answer[:8]), _number(answer[8:])
+        """Look up a partition's offset range.
 
-    def _ask(self, kind: int, topic: str, body: bytes, least_bytes: int) -> bytes:
-        """Return the whole answer. Raises what the server refuses with."""
+        Args:
+            topic: The topic name.
+            partition: The partition number.
+
+        Returns:
+            The log start offset and the log end offset.
+        """
+        response = self._request(5, topic, struct.pack(">I", partition), 16)
+        return _number(response[:8]), _number(response[8:])
+
+    def _request(self, kind: int, topic: str, body: bytes, min_bytes: int) -> bytes:
+        """Send a request and return the complete response, or raise its error."""
         name = topic.encode()
         with socket.create_connection(self._address, self._timeout_seconds) as connection:
             connection.sendall(struct.pack(">HH", kind, len(name)) + name + body)
             connection.shutdown(socket.SHUT_WR)
             with connection.makefile("rb") as stream:
-                answer = stream.read()
-        if answer[:4] == b"\xff\xff\xff\xff":
-            code = _number(answer[8:10])
-            raise error_for_code(-1 if code == 0xFFFF else code, answer[10:].decode()) or NetworkException()
-        _check_length(answer, least_bytes)
-        return answer
+                response = stream.read()
+        if response[:4] == b"\xff\xff\xff\xff":
+            code = _number(response[8:10])
+            raise error_for_code(-1 if code == 0xFFFF else code, response[10:].decode()) or NetworkException()
+        _check_length(response, min_bytes)
+        return response
 
 
-def _values(answer: bytes) -> list[bytes]:
+def _values(response: bytes) -> list[bytes]:
     values: list[bytes] = []
     position = 4
-    for _ in range(_number(answer[:4])):
-        _check_length(answer, position + 4)
-        end = position + 4 + _number(answer[position : position + 4])
-        _check_length(answer, end)
-        values.append(answer[position + 4 : end])
+    for _ in range(_number(response[:4])):
+        _check_length(response, position + 4)
+        end = position + 4 + _number(response[position : position + 4])
+        _check_length(response, end)
+        values.append(response[position + 4 : end])
         position = end
     return values
 
 
-def _check_length(answer: bytes, least_bytes: int) -> None:
-    if len(answer) < least_bytes:
-        raise NetworkException("the connection ended before the answer was whole")
+def _check_length(response: bytes, min_bytes: int) -> None:
+    if len(response) < min_bytes:
+        raise NetworkException("the connection closed before the response was complete")
 
 
 def _number(data: bytes) -> int:

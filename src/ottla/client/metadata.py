@@ -1,4 +1,4 @@
-"""A cluster's brokers, topics and leaders as values, and the addresses by which one finds it."""
+"""Value types for cluster metadata, and parsing of bootstrap addresses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DEFAULT_PORT: Final = 9092
 
 
 class BrokerAddress(NamedTuple):
-    """A broker as Metadata shows it."""
+    """A broker's node id, advertised address and rack."""
 
     node_id: int
     host: str
@@ -25,7 +25,7 @@ class BrokerAddress(NamedTuple):
 
 
 class PartitionInfo(NamedTuple):
-    """A partition as Metadata shows it; `leader` is -1 while there is none."""
+    """A partition's leader and replicas, as node ids. `leader` is -1 if there is none."""
 
     partition: int
     leader: int
@@ -36,7 +36,7 @@ class PartitionInfo(NamedTuple):
 
 
 class TopicInfo(NamedTuple):
-    """A topic as Metadata shows it; the position of a partition is its number."""
+    """A topic's metadata. `partitions` is indexed by partition number."""
 
     name: str
     topic_id: TopicId
@@ -65,7 +65,7 @@ def _parse_address(text: str) -> tuple[str, int]:
 
 
 def topic_info(row: MetadataResponseTopic) -> TopicInfo:
-    """Return a Metadata row as a value, partitions in order."""
+    """Convert a topic of a Metadata response, sorting its partitions."""
     partitions = tuple(
         PartitionInfo(
             partition.partition_index,
@@ -81,7 +81,7 @@ def topic_info(row: MetadataResponseTopic) -> TopicInfo:
 
 
 def newest_epochs(old: Sequence[PartitionInfo], new: Sequence[PartitionInfo]) -> tuple[PartitionInfo, ...]:
-    """Keep what is known under a later leader epoch: brokers learn of a new leader at different moments (KIP-320)."""
+    """Keep the entry with the higher leader epoch for each partition: a broker's metadata may be stale (KIP-320)."""
     return tuple(
         old[index] if index < len(old) and old[index].leader_epoch > partition.leader_epoch else partition
         for index, partition in enumerate(new)

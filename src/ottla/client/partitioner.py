@@ -1,9 +1,7 @@
-"""Which partition a record goes to: the partition of its key, or one that sticks for a while.
+"""Partition selection, matching Kafka's producer since 3.3 (KIP-794).
 
-Equal to what Kafka's producer does by itself since 3.3 (KIP-794): a key decides by murmur2 over all partitions, also
-those without a leader, so that it always means the same one. Without a key a partition is drawn among those with a
-leader and kept until `stick_bytes` went there, so that batches fill; the draw favours partitions with fewer batches
-waiting. Randomness is handed in.
+Keys are hashed with murmur2 over all partitions, including leaderless ones. Keyless records stick to one available
+partition until `stick_bytes` were sent to it, so that batches fill up.
 """
 
 from __future__ import annotations
@@ -19,15 +17,24 @@ __all__ = ["Partitioner", "StickyChoice", "choose_partition", "partition_for_key
 
 
 class Partitioner(Protocol):
-    """A custom rule. It is asked for every record that does not name its partition."""
+    """A custom partitioner, called for each record without an explicit partition.
+
+    It receives the serialized key and value and returns a number from 0 to `partition_count` - 1.
+    """
 
     def __call__(self, topic: str, key: bytes | None, value: bytes | None, partition_count: int) -> int: ...
 
 
 def choose_partition(partitions: Sequence[int], waiting: Sequence[int], random: Callable[[], float]) -> int:
-    """Draw one of `partitions`, weighted so that those with fewer `waiting` batches are likelier (KIP-794).
+    """Pick a random partition, weighted by the longest queue plus one minus its own queue (KIP-794).
 
-    A partition's weight is the longest queue plus one, minus its own queue. `random` gives numbers in [0, 1).
+    Args:
+        partitions: The candidates; not empty.
+        waiting: The number of queued batches of each candidate.
+        random: Returns values in [0, 1).
+
+    Returns:
+        One of `partitions`.
     """
     longest = max(waiting) + 1
     heights = list(accumulate(longest - queue for queue in waiting))
@@ -35,7 +42,12 @@ def choose_partition(partitions: Sequence[int], waiting: Sequence[int], random: 
 
 
 class StickyChoice:
-    """The keyless records' partition of one topic, until it has had its share."""
+    """The current partition for a topic's keyless records.
+
+    Args:
+        stick_bytes: How much to send before switching partitions.
+        random: Returns values in [0, 1).
+    """
 
     __slots__ = ("_given_bytes", "_random", "_stick_bytes", "partition")
 
@@ -46,16 +58,28 @@ class StickyChoice:
         self._random = random
 
     def draw(self, partitions: Sequence[int], waiting: Sequence[int]) -> int:
-        """Take a new partition; `partitions` must not be empty."""
+        """Pick a new partition.
+
+        Args:
+            partitions: The candidates; not empty.
+            waiting: The number of queued batches of each candidate.
+
+        Returns:
+            The new partition.
+        """
         self._given_bytes = 0
         self.partition = choose_partition(partitions, waiting, self._random)
         return self.partition
 
     def count(self, size_bytes: int, *, batch_is_full: bool) -> bool:
-        """Count bytes that went to the partition. True when it is time to draw again.
+        """Count bytes sent to the current partition.
 
-        Past its share a partition still keeps a batch that is not full, so that small batches are not left behind,
-        but never beyond twice the share.
+        Args:
+            size_bytes: The record's size.
+            batch_is_full: If False, the switch is postponed up to twice `stick_bytes` to avoid small batches.
+
+        Returns:
+            True if it is time to call `draw`.
         """
         self._given_bytes += size_bytes
         given = self._given_bytes

@@ -1,8 +1,4 @@
-"""When a failed request is tried again, and after which pause.
-
-Decides only: who waits and who sends is up to the caller. The pause grows exponentially with a random share of 20 %, as
-Kafka's clients do since KIP-580, so that clients that failed together do not come back together.
-"""
+"""Retry policy: which errors are retried, and exponential backoff with 20% jitter (KIP-580)."""
 
 from __future__ import annotations
 
@@ -18,13 +14,13 @@ JITTER: Final = 0.2
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Pauses between attempts, in milliseconds: `initial_ms`, twice that, and so on up to `maximum_ms`."""
+    """Delays that double from `initial_ms` up to `maximum_ms`."""
 
     initial_ms: int
     maximum_ms: int
 
     def delay_seconds(self, failures: int, random: Callable[[], float]) -> float:
-        """Return the pause after so many failures in a row (1 or more). `random` gives numbers in [0, 1)."""
+        """Return the delay after `failures` consecutive failures (at least 1). `random` returns values in [0, 1)."""
         planned_ms = min(self.initial_ms * 2.0 ** min(failures - 1, 30), float(self.maximum_ms))
         spread = 1.0 + JITTER * (2.0 * random() - 1.0)
         return min(planned_ms * spread, float(self.maximum_ms)) / 1000.0
@@ -39,7 +35,7 @@ class Reaction(Enum):
 
 
 def reaction_to(error: KafkaError) -> Reaction:
-    """Return what to do about an error that a broker answered or a connection ended with."""
+    """Classify a broker or connection error."""
     if isinstance(error, InvalidMetadataError | UnknownTopicId):
         return Reaction.REFRESH
     return Reaction.RETRY if error.retriable else Reaction.GIVE_UP

@@ -1,7 +1,4 @@
-"""From values to the bytes of keys and values, and back.
-
-None always stays None: it is a tombstone, not an empty value.
-"""
+"""Serializers and deserializers for keys and values. None is never passed to them: it marks a tombstone."""
 
 from __future__ import annotations
 
@@ -17,27 +14,74 @@ Deserializer = Callable[[bytes], Any]
 
 
 def serialize_text(text: str) -> bytes:
-    """UTF-8, as Kafka's StringSerializer."""
+    """Encode text like Kafka's StringSerializer.
+
+    Args:
+        text: The key or value.
+
+    Returns:
+        Its UTF-8 encoding.
+    """
     return text.encode()
 
 
 def deserialize_text(data: bytes) -> str:
-    """Raises `UnicodeDecodeError` for bytes that are not UTF-8."""
+    """Decode text.
+
+    Args:
+        data: UTF-8 bytes.
+
+    Returns:
+        The text.
+
+    Raises:
+        UnicodeDecodeError: The data is not UTF-8.
+    """
     return data.decode()
 
 
 def serialize_json(value: object) -> bytes:
-    """Compact JSON in UTF-8."""
+    """Encode a value as JSON.
+
+    Args:
+        value: Anything that `json.dumps` accepts.
+
+    Returns:
+        Compact JSON in UTF-8.
+
+    Raises:
+        TypeError: The value has no JSON representation.
+    """
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
 def deserialize_json(data: bytes) -> Any:
-    """Raises `ValueError` for bytes that are not JSON."""
+    """Decode JSON.
+
+    Args:
+        data: A JSON document.
+
+    Returns:
+        The decoded value.
+
+    Raises:
+        ValueError: The data is not JSON.
+    """
     return json.loads(data)
 
 
 def as_bytes(value: bytes | bytearray | memoryview | str) -> bytes:
-    """What a producer without a serializer does: bytes pass, text becomes UTF-8. Raises `TypeError` for the rest."""
+    """The default serializer.
+
+    Args:
+        value: Bytes or text.
+
+    Returns:
+        The bytes, or the text as UTF-8.
+
+    Raises:
+        TypeError: The value has another type.
+    """
     if isinstance(value, bytes):
         return value
     if isinstance(value, str):

@@ -41,11 +41,11 @@ def test_durations_are_those_that_java_reads(text: str, milliseconds: int) -> No
 
 @pytest.mark.parametrize("text", ["", "P", "PT", "P1DT", "1D", "P-1D", "-P1D", "P1Y", "P1W", "P1H", "PT1D"])
 def test_what_is_no_age_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is no duration"):
+    with pytest.raises(ValueError, match="is not an ISO 8601 duration"):
         Consumer("localhost:1", auto_offset_reset=f"by_duration:{text}")
 
 
 @pytest.mark.parametrize("text", ["sometime", "by_duration", "Earliest", ""])
 def test_other_words_are_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="none of earliest, latest, none, by_duration"):
+    with pytest.raises(ValueError, match="expected earliest, latest, none or by_duration"):
         Consumer("localhost:1", auto_offset_reset=text)

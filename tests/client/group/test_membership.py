@@ -177,7 +177,7 @@ def test_a_cluster_that_cannot_be_reached_is_warned_of_less_and_less_often(
 
     warnings = [row.getMessage() for row in caplog.records if "cannot be reached" in row.getMessage()]
     assert 2 <= len(warnings) <= 5
-    assert warnings[0].startswith("group g cannot be reached, trying on: ")
+    assert warnings[0].startswith("group g cannot be reached, retrying: ")
 
 
 def test_a_group_without_a_coordinator_is_warned_of_once_that_lasts(

@@ -265,7 +265,7 @@ def test_the_error_of_one_record_is_its_own_and_the_others_hear_that_they_were_w
             with pytest.raises(InvalidTimestamp, match="t-0: too old"):
                 await deliveries[1]
             for delivery in (deliveries[0], deliveries[2]):
-                with pytest.raises(RefusedWithBatch, match="1 of the 3 in its batch"):
+                with pytest.raises(RefusedWithBatch, match="1 of the 3 records in its batch"):
                     await delivery
             cluster.reply(ApiKey.PRODUCE, refuse_second)
             await producer.send(TOPIC, b"a")

@@ -301,5 +301,5 @@ def test_the_client_speaks_all_of_it(settings: Mapping[str, str]) -> None:
 
 
 def test_the_client_says_when_there_is_no_answer() -> None:
-    with broker_in_thread(CLOSE) as running, pytest.raises(NetworkException, match="before the answer was whole"):
+    with broker_in_thread(CLOSE) as running, pytest.raises(NetworkException, match="before the response was complete"):
         LiteClient("127.0.0.1", running.server.listeners[1].port).fetch("nowhere", 0, 0)

@@ -1,12 +1,7 @@
-"""`Admin`: topics, offsets, settings and the cluster itself.
+"""The admin client's public interface: topics, offsets, configuration and cluster information.
 
-    async with Admin("localhost:9092") as admin:
-        await admin.create_topic("orders", partitions=6, configs={"retention.ms": "86400000"})
-
-Calls about several things answer per thing: a mapping from name to result or to the `KafkaError` that the cluster gave
-for it. Their singular forms raise. What the cluster as a whole cannot do (`UnsupportedVersion`) and an unreachable
-cluster always raise. Requests go to any broker, which passes on what is the controller's; to the leader or the broker
-they concern where Kafka wants that.
+async with Admin("localhost:9092") as admin:
+    await admin.create_topic("orders", partitions=6, configs={"retention.ms": "86400000"})
 """
 
 from __future__ import annotations
@@ -87,7 +82,7 @@ class NewTopic:
 
 
 class CreatedTopic(NamedTuple):
-    """A topic as it was created; counts are -1 and the id is zero where an old broker does not tell."""
+    """A created topic. Old brokers report counts of -1 and a zero id."""
 
     name: str
     topic_id: TopicId
@@ -96,7 +91,7 @@ class CreatedTopic(NamedTuple):
 
 
 class ClusterDescription(NamedTuple):
-    """A cluster as one of its brokers sees it. `controller_id` is -1 when it names none."""
+    """A cluster's id, controller and brokers. `controller_id` is -1 if unknown."""
 
     cluster_id: str | None
     controller_id: int
@@ -104,16 +99,28 @@ class ClusterDescription(NamedTuple):
 
 
 class Admin:
-    """Administers any Kafka-compatible cluster. Use it on one event loop."""
+    """Administers any Kafka-compatible cluster. Tasks on one event loop may share it.
+
+    Batch methods return a result or `KafkaError` per item; their singular forms raise. Any method may raise
+    `ClusterUnreachable`, `UnsupportedVersion` or `ClientClosed`. Requests follow a moving leader, coordinator or
+    controller for up to `api_timeout_ms`.
+
+    Args:
+        bootstrap: HOST:PORT addresses, as a list or separated by commas.
+        cluster: Connection and retry settings.
+
+    Raises:
+        ValueError: An address is invalid.
+    """
 
     def __init__(self, bootstrap: str | Iterable[str], *, cluster: ClusterSettings | None = None) -> None:
         self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
 
-    # ---- parts, which are imported when they are asked for: most programs ask for none
+    # ---- operation groups, imported lazily
 
     @cached_property
     def groups(self) -> Groups:
-        """All about groups and their offsets."""
+        """Groups and their offsets."""
         from ottla.client.admin.groups import Groups
 
         return Groups(self._cluster)
@@ -134,15 +141,19 @@ class Admin:
 
     @cached_property
     def quorum(self) -> Quorum:
-        """The metadata quorum, feature levels, brokers that are gone."""
+        """The metadata quorum, feature levels and broker registrations."""
         from ottla.client.admin.quorum import Quorum
 
         return Quorum(self._cluster)
 
-    # ---- life
+    # ---- lifecycle
 
     async def start(self) -> None:
-        """Reach the cluster. Raises `ClusterUnreachable`."""
+        """Connect to the cluster.
+
+        Raises:
+            ClusterUnreachable: No bootstrap address responds.
+        """
         await self._cluster.start()
 
     async def close(self) -> None:
@@ -172,14 +183,35 @@ class Admin:
         replication_factor: int = BROKER_DEFAULT,
         configs: Mapping[str, str] | None = None,
     ) -> CreatedTopic:
-        """Create one topic. Raises `TopicAlreadyExists`, `InvalidTopicException`, `InvalidConfig` and the like."""
+        """Create a topic.
+
+        Args:
+            name: The topic name.
+            partitions: The partition count; by default the broker's.
+            replication_factor: The replica count; by default the broker's.
+            configs: Topic settings.
+
+        Returns:
+            The topic's id and actual counts.
+
+        Raises:
+            KafkaError: For example `TopicAlreadyExists`, `InvalidTopicException` or `InvalidConfig`.
+        """
         results = await self.create_topics([NewTopic(name, partitions, replication_factor, configs)])
         return only(results)
 
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> dict[str, CreatedTopic | KafkaError]:
-        """Create topics, or only look whether that would work."""
+        """Create topics.
+
+        Args:
+            topics: The topics.
+            validate_only: Check the request without applying it.
+
+        Returns:
+            Each topic's result or error.
+        """
         request = CreateTopicsRequest(
             topics=[_creatable(topic) for topic in topics],
             timeout_ms=self._timeout_ms,
@@ -193,11 +225,25 @@ class Admin:
         }
 
     async def delete_topic(self, name: str) -> None:
-        """Delete one topic. Raises `UnknownTopicOrPartition` and the like."""
+        """Delete a topic and its records.
+
+        Args:
+            name: The topic name.
+
+        Raises:
+            KafkaError: For example `UnknownTopicOrPartition`.
+        """
         only(await self.delete_topics([name]))
 
     async def delete_topics(self, names: Sequence[str]) -> dict[str, KafkaError | None]:
-        """Delete topics with all their records."""
+        """Delete topics and their records.
+
+        Args:
+            names: The topic names.
+
+        Returns:
+            Each topic's error, or None.
+        """
         request = DeleteTopicsRequest(
             topics=[DeleteTopicState(name=name) for name in names],
             topic_names=list(names),
@@ -210,13 +256,29 @@ class Admin:
         return {row.name or "": named_error(row.error_code, row.error_message, row.name) for row in response.responses}
 
     async def grow_topic(self, name: str, partitions: int) -> None:
-        """Raise a topic's partition count. Raises `InvalidPartitions` when it is not larger."""
+        """Add partitions to a topic.
+
+        Args:
+            name: The topic name.
+            partitions: The new total.
+
+        Raises:
+            InvalidPartitions: The total is not larger than the current count.
+        """
         only(await self.grow_topics({name: partitions}))
 
     async def grow_topics(
         self, counts: Mapping[str, int], *, validate_only: bool = False
     ) -> dict[str, KafkaError | None]:
-        """Raise partition counts. Keys move: records of one key may go to another partition from now on."""
+        """Add partitions to topics. This changes which partition a key maps to.
+
+        Args:
+            counts: The new total of each topic.
+            validate_only: Check the request without applying it.
+
+        Returns:
+            Each topic's error, or None.
+        """
         request = CreatePartitionsRequest(
             topics=[CreatePartitionsTopic(name=name, count=count, assignments=None) for name, count in counts.items()],
             timeout_ms=self._timeout_ms,
@@ -226,17 +288,41 @@ class Admin:
         return {row.name: named_error(row.error_code, row.error_message, row.name) for row in response.results}
 
     async def list_topics(self, *, include_internal: bool = False) -> list[TopicInfo]:
-        """Return all topics by name; internal ones (`__consumer_offsets`, ...) only when asked for."""
+        """List topics.
+
+        Args:
+            include_internal: Include topics such as `__consumer_offsets`.
+
+        Returns:
+            The topics, sorted by name.
+        """
         response = await self._cluster.ask_metadata(None)
         topics = [topic_info(row) for row in response.topics if not row.error_code]
         return sorted(topic for topic in topics if include_internal or not topic.is_internal)
 
     async def describe_topic(self, name: str) -> TopicInfo:
-        """Return one topic. Raises `UnknownTopicOrPartition` and the like."""
+        """Describe a topic.
+
+        Args:
+            name: The topic name.
+
+        Returns:
+            Its partitions, leaders and replicas.
+
+        Raises:
+            KafkaError: For example `UnknownTopicOrPartition`.
+        """
         return only(await self.describe_topics([name]))
 
     async def describe_topics(self, names: Sequence[str]) -> dict[str, TopicInfo | KafkaError]:
-        """Return topics with their partitions, leaders and replicas. Creates nothing."""
+        """Describe topics without auto-creating them.
+
+        Args:
+            names: The topic names.
+
+        Returns:
+            Each topic's metadata or error.
+        """
         response = await self._cluster.ask_metadata(names)
         self._cluster.update(response)
         return {
@@ -250,14 +336,32 @@ class Admin:
         timestamps_ms: Mapping[TopicPartition, int],
         isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, OffsetAndTimestamp | KafkaError]:
-        """Return the first offset at or after each timestamp, which may be one of `ottla.model`'s special ones."""
+        """Look up the first offset at or after a time.
+
+        Args:
+            timestamps_ms: A timestamp, or a special value such as `ottla.model.LATEST_TIMESTAMP`, per partition.
+            isolation_level: With READ_COMMITTED, the latest offset is the last stable offset.
+
+        Returns:
+            Each partition's offset or error.
+        """
         self._cluster.want({partition.topic for partition in timestamps_ms})
         return await list_offsets(self._cluster, timestamps_ms, isolation_level)
 
     async def delete_records(
         self, before_offsets: Mapping[TopicPartition, int]
     ) -> dict[TopicPartition, int | KafkaError]:
-        """Delete all records below an offset (-1: all up to the high watermark); returns the new log starts."""
+        """Delete the records before an offset.
+
+        Args:
+            before_offsets: The offset for each partition; -1 means the high watermark.
+
+        Returns:
+            Each partition's new log start offset or error.
+
+        Raises:
+            UnknownTopicOrPartition: A topic does not exist.
+        """
         for name in {partition.topic for partition in before_offsets}:
             await self._cluster.topic(name, patience_ms=0)
         by_leader: defaultdict[int | None, dict[TopicPartition, int]] = defaultdict(dict)
@@ -296,7 +400,15 @@ class Admin:
     async def describe_configs(
         self, resources: Sequence[ConfigResource], names: Sequence[str] | None = None
     ) -> dict[ConfigResource, dict[str, ConfigEntry] | KafkaError]:
-        """Return settings with where each value comes from; all of them unless `names` are given."""
+        """Read settings and their sources.
+
+        Args:
+            resources: The topics, brokers or other resources.
+            names: The settings to read, or None for all.
+
+        Returns:
+            Each resource's settings by name, or its error.
+        """
         results: dict[ConfigResource, dict[str, ConfigEntry] | KafkaError] = {}
         for node_id, group in _by_broker(resources).items():
             request = DescribeConfigsRequest(
@@ -313,7 +425,15 @@ class Admin:
     async def alter_configs(
         self, changes: Mapping[ConfigResource, Mapping[str, ConfigValue]], *, validate_only: bool = False
     ) -> dict[ConfigResource, KafkaError | None]:
-        """Change single settings and leave the others (KIP-339): text sets, None goes back to the default."""
+        """Change individual settings (KIP-339).
+
+        Args:
+            changes: New values for each resource. None resets a setting to its default.
+            validate_only: Check the request without applying it.
+
+        Returns:
+            Each resource's error, or None.
+        """
         results: dict[ConfigResource, KafkaError | None] = {}
         for node_id, group in _by_broker(changes).items():
             request = IncrementalAlterConfigsRequest(
@@ -332,7 +452,14 @@ class Admin:
         return results
 
     async def list_config_resources(self, types: Iterable[ResourceType] = ()) -> list[ConfigResource]:
-        """Return what has settings, of all types when none is named (KIP-1142)."""
+        """List configurable resources (KIP-1142).
+
+        Args:
+            types: The resource types; all if empty.
+
+        Returns:
+            The resources, sorted.
+        """
         request = ListConfigResourcesRequest(resource_types=list(types))
         response = await self._cluster.call(ApiKey.LIST_CONFIG_RESOURCES, request, ListConfigResourcesResponse)
         raise_error(response.error_code)
@@ -341,7 +468,11 @@ class Admin:
     # ---- the cluster
 
     async def describe_cluster(self) -> ClusterDescription:
-        """Return the cluster's id, controller and brokers."""
+        """Describe the cluster.
+
+        Returns:
+            Its id, controller and brokers.
+        """
         connection = await self._cluster.any_connection()
         if ApiKey.DESCRIBE_CLUSTER not in connection.versions:
             await self._cluster.refresh()
@@ -353,20 +484,34 @@ class Admin:
         return ClusterDescription(response.cluster_id, response.controller_id, sorted(rows))
 
     async def acquire_producer_id(self) -> int:
-        """Have the cluster give out a producer id, as every idempotent producer does first."""
+        """Allocate a producer id, as an idempotent producer does at startup.
+
+        Returns:
+            The new id.
+        """
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=2**31 - 1)
         response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
         raise_error(response.error_code)
         return response.producer_id
 
     async def api_versions(self, node_id: int | None = None) -> ApiVersionsResponse:
-        """Return what a broker serves (any broker when None): version ranges and features."""
+        """Get a broker's API version ranges and features.
+
+        Args:
+            node_id: The broker, or None for any.
+
+        Returns:
+            Its ApiVersions response.
+
+        Raises:
+            LeaderNotAvailable: The broker is unknown.
+        """
         node = await known_node(self._cluster, node_id)
         if node is None:
             return (await self._cluster.any_connection()).api_versions
         return (await self._cluster.connection_to(node)).api_versions
 
-    # ---- within
+    # ---- internals
 
     @property
     def _timeout_ms(self) -> int:
@@ -388,7 +533,7 @@ def _creatable(topic: NewTopic) -> CreatableTopic:
 
 
 def _by_broker(resources: Iterable[ConfigResource]) -> dict[int | None, list[ConfigResource]]:
-    """Group by the broker that must be asked: a broker's own settings are known to itself alone."""
+    """Group resources by target broker: only a broker itself knows its own settings."""
     groups: defaultdict[int | None, list[ConfigResource]] = defaultdict(list)
     for resource in resources:
         groups[resource.broker_to_ask].append(resource)

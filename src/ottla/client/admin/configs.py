@@ -1,7 +1,4 @@
-"""Settings of topics and brokers as an admin client sees them: whose, which value, where it comes from.
-
-Values only, and their way into requests and out of answers.
-"""
+"""Value types for configuration resources and entries, and their wire conversion."""
 
 from __future__ import annotations
 
@@ -14,11 +11,11 @@ from ottla.protocol.messages.describe_configs import DescribeConfigsResource, De
 from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
 
 ConfigValue = str | None
-"""None takes a setting back to its default."""
+"""None resets a setting to its default."""
 
 
 class ResourceType(IntEnum):
-    """What has settings; the numbers are the wire's."""
+    """The kind of a configuration resource, with its protocol code."""
 
     UNKNOWN = 0
     TOPIC = 2
@@ -29,7 +26,7 @@ class ResourceType(IntEnum):
 
 
 class ConfigSource(IntEnum):
-    """Where a value comes from, nearest first; the numbers are the wire's."""
+    """The origin of a value, with its protocol code."""
 
     UNKNOWN = -1
     TOPIC = 1
@@ -43,14 +40,14 @@ class ConfigSource(IntEnum):
 
 
 class AlterOperation(IntEnum):
-    """How a setting changes; the numbers are the wire's."""
+    """An IncrementalAlterConfigs operation, with its protocol code."""
 
     SET = 0
     DELETE = 1
 
 
 class ConfigResource(NamedTuple):
-    """Whose settings. A broker's name is its node id, or empty for the defaults of all brokers."""
+    """A configurable resource. A broker's name is its node id, or empty for the cluster-wide defaults."""
 
     type: ResourceType
     name: str
@@ -69,18 +66,18 @@ class ConfigResource(NamedTuple):
 
     @classmethod
     def logger(cls, node_id: int) -> Self:
-        """The loggers of a broker; their settings are levels."""
+        """Return the resource for the log levels of broker `node_id`."""
         return cls(ResourceType.BROKER_LOGGER, str(node_id))
 
     @classmethod
     def of(cls, number: int, name: str) -> Self:
-        """From the wire; a type that is not known here is UNKNOWN."""
+        """Return the resource for a protocol code and name. Unrecognized codes become UNKNOWN."""
         known = number in ResourceType._value2member_map_
         return cls(ResourceType(number) if known else ResourceType.UNKNOWN, name)
 
     @property
     def broker_to_ask(self) -> int | None:
-        """The node id of the only broker that can answer, None when any can."""
+        """The broker that must receive the request, or None for any broker."""
         is_own = self.type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER) and self.name.isdecimal()
         return int(self.name) if is_own else None
 
@@ -102,7 +99,7 @@ class ConfigEntry:
 
 
 def describe_rows(resources: Sequence[ConfigResource], names: Sequence[str] | None) -> list[DescribeConfigsResource]:
-    """Rows for a request about these settings, all of them when `names` is None."""
+    """Build DescribeConfigs entries for the settings in `names`, or for all if None."""
     return [
         DescribeConfigsResource(
             resource_type=resource.type,
@@ -114,7 +111,7 @@ def describe_rows(resources: Sequence[ConfigResource], names: Sequence[str] | No
 
 
 def config_entries(result: DescribeConfigsResult) -> dict[str, ConfigEntry]:
-    """Return an answer's settings by name."""
+    """Return the settings of a DescribeConfigs result by name."""
     return {
         row.name: ConfigEntry(
             row.name,
@@ -129,7 +126,7 @@ def config_entries(result: DescribeConfigsResult) -> dict[str, ConfigEntry]:
 
 
 def alteration_rows(changes: Mapping[ConfigResource, Mapping[str, ConfigValue]]) -> list[AlterConfigsResource]:
-    """Rows for a request that makes these changes."""
+    """Build IncrementalAlterConfigs entries for these changes."""
     return [
         AlterConfigsResource(
             resource_type=resource.type,

@@ -1,4 +1,4 @@
-"""Requests for the controller, and the answers that are the same wherever several things are asked about at once."""
+"""Routing of admin requests to the controller or to all brokers, and helpers for per-item results."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ R = TypeVar("R")
 
 
 async def ask_controller(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> M:
-    """Ask the broker that the metadata calls controller: with KRaft any broker, which passes the request on."""
+    """Send a request to the controller named in the metadata. With KRaft, that is a broker that forwards it."""
     deadline = cluster.deadline()
     attempt = 0
     while True:
@@ -39,7 +39,7 @@ def _is_from_wrong_controller(response: Message) -> bool:
 
 
 async def known_node(cluster: Cluster, node_id: int | None) -> int | None:
-    """Make sure that the metadata knows a broker. Raises `LeaderNotAvailable` for an id that the cluster has not."""
+    """Return `node_id` once it is in the metadata. Raises `LeaderNotAvailable` for an unknown broker."""
     if node_id is not None and node_id not in cluster.brokers:
         await cluster.refresh()
         if node_id not in cluster.brokers:
@@ -48,7 +48,7 @@ async def known_node(cluster: Cluster, node_id: int | None) -> int | None:
 
 
 def named_error(code: int, message: str | None, subject: object) -> KafkaError | None:
-    """Return the error of a row, naming what it is about where the broker gave no text."""
+    """Return an item's error, naming `subject` if the broker sent no message."""
     error = error_for_code(code, message)
     return type(error)(f"{subject}: {error.sentence}") if error is not None and message is None else error
 
@@ -56,7 +56,7 @@ def named_error(code: int, message: str | None, subject: object) -> KafkaError |
 def only(results: Mapping[K, R | KafkaError]) -> R:
     """Return the one result, or raise it."""
     if not results:
-        raise UnknownTopicOrPartition("the cluster's answer is empty")
+        raise UnknownTopicOrPartition("the response contains no result")
     result = next(iter(results.values()))
     if isinstance(result, KafkaError):
         raise result

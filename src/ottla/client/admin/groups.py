@@ -1,7 +1,4 @@
-"""Administration of groups: which there are, who is in them, how far they have read, and how far behind they are.
-
-`admin.groups` has it. Groups of both protocols look the same here; what only one of them has is None for the other.
-"""
+"""Group administration (`Admin.groups`) for both group protocols: members, offsets and lag."""
 
 from __future__ import annotations
 
@@ -55,7 +52,7 @@ CONSUMER: Final = "consumer"
 
 
 class GroupListing(NamedTuple):
-    """A group as ListGroups shows it; what an older broker does not tell is empty."""
+    """A ListGroups entry. Fields that an old broker does not report are empty."""
 
     group_id: str
     protocol_type: str
@@ -65,7 +62,7 @@ class GroupListing(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberDescription:
-    """A member. `member_epoch` is None in classic groups; `assignment` where it cannot be read."""
+    """A group member. `member_epoch` is None in classic groups; `assignment` is None if it cannot be decoded."""
 
     member_id: str
     instance_id: str | None
@@ -74,7 +71,7 @@ class MemberDescription:
     assignment: Sequence[TopicPartition] | None
     member_epoch: int | None = None
     target: Sequence[TopicPartition] | None = None
-    """What the member shall have in the end, in groups of the new protocol."""
+    """The target assignment, in KIP-848 groups."""
     speaks_classic: bool = False
 
 
@@ -93,10 +90,7 @@ class GroupDescription:
 
 
 class PartitionLag(NamedTuple):
-    """How far a group is with a partition, all read in an order in which the lag cannot come out negative.
-
-    `lag` is None where nothing is committed: there is no position that it could be counted from.
-    """
+    """A group's progress in one partition. `lag` is never negative, and None without a committed offset."""
 
     partition: TopicPartition
     committed: int | None
@@ -107,35 +101,50 @@ class PartitionLag(NamedTuple):
 
 
 class Groups:
-    """What an administrator does with groups."""
+    """Group operations, available as `Admin.groups`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    # ---- which, and who
+    # ---- groups and members
 
     async def list_groups(self, *, states: Iterable[str] = (), types: Iterable[str] = ()) -> list[GroupListing]:
-        """Return the groups of all brokers, by name; in some states or of some types only, where those are named.
+        """List the groups of all brokers.
 
-        Raises `UnsupportedVersion` where a broker does not know such filters.
+        Args:
+            states: Only groups in these states.
+            types: Only groups of these types.
+
+        Returns:
+            The groups, sorted by id.
+
+        Raises:
+            UnsupportedVersion: A broker does not support a given filter.
         """
         request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
         await self._cluster.refresh()
-        answers = await asyncio.gather(
+        results = await asyncio.gather(
             *(
                 self._cluster.call(ApiKey.LIST_GROUPS, request, ListGroupsResponse, node_id)
                 for node_id in self._cluster.brokers
             )
         )
         found: dict[str, GroupListing] = {}
-        for answer in answers:
-            raise_error(answer.error_code)
-            for row in answer.groups:
+        for result in results:
+            raise_error(result.error_code)
+            for row in result.groups:
                 found[row.group_id] = GroupListing(row.group_id, row.protocol_type, row.group_state, row.group_type)
         return [found[group_id] for group_id in sorted(found)]
 
     async def describe(self, group_ids: Iterable[str]) -> dict[str, GroupDescription | KafkaError]:
-        """Return each group, or why it is not described (`GroupIdNotFound` above all)."""
+        """Describe groups and their members.
+
+        Args:
+            group_ids: The groups.
+
+        Returns:
+            Each group's description or error, such as `GroupIdNotFound`.
+        """
         return {group_id: await self._describe(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
@@ -143,7 +152,7 @@ class Groups:
         try:
             return await self._describe_consumer(link)
         except (GroupIdNotFound, UnsupportedVersion):
-            pass  # a classic group, or a broker that knows no others
+            pass  # a classic group, or a broker without KIP-848
         except KafkaError as error:
             return error
         try:
@@ -170,7 +179,14 @@ class Groups:
         return _described_classic(group)
 
     async def delete(self, group_ids: Iterable[str]) -> dict[str, KafkaError | None]:
-        """Delete groups that nobody is in, with their offsets."""
+        """Delete empty groups and their offsets.
+
+        Args:
+            group_ids: The groups.
+
+        Returns:
+            Each group's error, or None.
+        """
         return {group_id: await self._delete(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _delete(self, group_id: str) -> KafkaError | None:
@@ -180,23 +196,31 @@ class Groups:
             response = await connection.call(ApiKey.DELETE_GROUPS, request, DeleteGroupsResponse)
         except KafkaError as error:
             return error
-        refusal = error_for_code(response.results[0].error_code)
-        return None if refusal is None else type(refusal)(f"group {group_id!r}: {refusal.sentence}")
+        failure = error_for_code(response.results[0].error_code)
+        return None if failure is None else type(failure)(f"group {group_id!r}: {failure.sentence}")
 
     async def remove_members(
         self, group_id: str, members: Iterable[MemberDescription], *, reason: str = ""
     ) -> dict[str, KafkaError | None]:
-        """Have members leave a group; what they read goes to the others. Clients that still run join anew.
+        """Remove members from a group. Clients that are still running rejoin.
 
-        The answer is by static name (`instance_id`), or id for members that have none, as the members are asked for:
-        a static member is removed by name, whatever its id is by then. Raises `KafkaError` for the group as a whole.
+        Args:
+            group_id: The group.
+            members: Members from `describe`. Static members are removed by instance id.
+            reason: Text for the broker's log.
+
+        Returns:
+            Each member's error or None, by instance id if it has one and otherwise by member id.
+
+        Raises:
+            KafkaError: The whole request was rejected.
         """
-        told = f"member was removed by an admin: {reason}" if reason else "member was removed by an admin"
+        full_reason = f"member was removed by an admin: {reason}" if reason else "member was removed by an admin"
         leaving = [
             MemberIdentity(
                 member_id="" if one.instance_id is not None else one.member_id,
                 group_instance_id=one.instance_id,
-                reason=told,
+                reason=full_reason,
             )
             for one in members
         ]
@@ -213,15 +237,46 @@ class Groups:
     async def committed(
         self, group_id: str, partitions: Iterable[TopicPartition] | None = None
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what a group has committed: for these partitions, else for all. A group that is not there has none."""
+        """Fetch a group's committed offsets.
+
+        Args:
+            group_id: The group. An unknown group has no offsets.
+            partitions: The partitions, or None for all.
+            require_stable: Wait for pending transactional commits.
+
+        Returns:
+            The offset of each partition that has one.
+
+        Raises:
+            KafkaError: The lookup failed.
+        """
         return await fetch_committed(GroupLink(self._cluster, group_id), partitions, require_stable=False)
 
     async def commit(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> CommitResults:
-        """Set a group's offsets, which works while nobody is in it; returns for each why it was refused, or None."""
+        """Set the offsets of an empty group.
+
+        Args:
+            group_id: The group.
+            offsets: The new offsets.
+
+        Returns:
+            Each partition's error, or None.
+        """
         return await commit_offsets(GroupLink(self._cluster, group_id), offsets)
 
     async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
-        """Forget offsets of topics that no member wants."""
+        """Delete committed offsets of topics to which no member subscribes.
+
+        Args:
+            group_id: The group.
+            partitions: The partitions.
+
+        Returns:
+            Each partition's error, or None.
+
+        Raises:
+            GroupIdNotFound: The group does not exist.
+        """
         connection = await GroupLink(self._cluster, group_id).connection()
         topics: dict[str, list[OffsetDeleteRequestPartition]] = {}
         for partition in partitions:
@@ -240,10 +295,17 @@ class Groups:
         }
 
     async def lag(self, group_id: str, partitions: Iterable[TopicPartition] = ()) -> list[PartitionLag]:
-        """Return how far a group is with what it has committed, and with these partitions besides.
+        """Measure lag from the committed offset, or the log start if that is later, to the high watermark.
 
-        The lag is counted to the high watermark, from the committed offset or, where retention went past that, from
-        the log's beginning. Committed offsets are read first: what is committed meanwhile makes no lag negative.
+        Args:
+            group_id: The group.
+            partitions: Partitions to include even without a committed offset.
+
+        Returns:
+            One entry per partition, sorted.
+
+        Raises:
+            KafkaError: The committed offsets could not be fetched.
         """
         committed = await self.committed(group_id)
         asked = sorted({*committed, *partitions})
@@ -257,10 +319,10 @@ class Groups:
         self._cluster.want({partition.topic for partition in partitions})
         if any(partition.topic not in self._cluster.topics for partition in partitions):
             await self._cluster.refresh()
-        there = [partition for partition in partitions if self._cluster.leader_of(partition) is not None]
-        answers = await list_offsets(self._cluster, dict.fromkeys(there, timestamp_ms))
+        available = [partition for partition in partitions if self._cluster.leader_of(partition) is not None]
+        results = await list_offsets(self._cluster, dict.fromkeys(available, timestamp_ms))
         return {
-            partition: answer.offset for partition, answer in answers.items() if isinstance(answer, OffsetAndTimestamp)
+            partition: result.offset for partition, result in results.items() if isinstance(result, OffsetAndTimestamp)
         }
 
 

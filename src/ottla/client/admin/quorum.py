@@ -1,7 +1,4 @@
-"""Administration of what a cluster agrees on: the metadata quorum, feature levels, brokers that are gone for good.
-
-`admin.quorum` has it.
-"""
+"""The metadata quorum, feature levels and broker registrations (`Admin.quorum`)."""
 
 from __future__ import annotations
 
@@ -33,7 +30,7 @@ METADATA_TOPIC: Final = "__cluster_metadata"
 
 
 class UpgradeType(IntEnum):
-    """What a change of a feature level may be; the numbers are the wire's."""
+    """The permitted direction of a feature update, with its protocol code."""
 
     UPGRADE = 1
     SAFE_DOWNGRADE = 2
@@ -41,7 +38,7 @@ class UpgradeType(IntEnum):
 
 
 class QuorumReplica(NamedTuple):
-    """A voter or observer; moments are -1 where they are not known."""
+    """A voter or observer. Unknown timestamps are -1."""
 
     replica_id: int
     log_end_offset: int
@@ -61,13 +58,17 @@ class QuorumDescription:
 
 
 class Quorum:
-    """What an administrator does with what the cluster agrees on."""
+    """Quorum and feature operations, available as `Admin.quorum`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
     async def describe(self) -> QuorumDescription:
-        """Return leader, voters and observers of the metadata log."""
+        """Describe the metadata quorum.
+
+        Returns:
+            Its leader, voters and observers.
+        """
         partitions = [DescribeQuorumRequestPartitionData(partition_index=0)]
         request = DescribeQuorumRequest(
             topics=[DescribeQuorumRequestTopicData(topic_name=METADATA_TOPIC, partitions=partitions)]
@@ -84,7 +85,7 @@ class Quorum:
                     _replicas(row.current_voters),
                     _replicas(row.observers),
                 )
-        raise UnknownServerError("the answer about the quorum is empty")
+        raise UnknownServerError("the DescribeQuorum response contains no partition")
 
     async def update_features(
         self,
@@ -93,7 +94,19 @@ class Quorum:
         *,
         validate_only: bool = False,
     ) -> dict[str, KafkaError | None]:
-        """Set feature levels, 0 for off. Newer clusters do all or nothing and raise why not."""
+        """Set feature levels.
+
+        Args:
+            levels: The level of each feature; 0 disables it.
+            upgrade_type: Whether downgrades are allowed.
+            validate_only: Check the request without applying it.
+
+        Returns:
+            Each feature's error, or None.
+
+        Raises:
+            KafkaError: The update was rejected as a whole, as newer clusters do.
+        """
         request = UpdateFeaturesRequest(
             timeout_ms=self._cluster.settings.connection.request_timeout_ms,
             feature_updates=[
@@ -104,11 +117,18 @@ class Quorum:
         )
         response = await ask_controller(self._cluster, ApiKey.UPDATE_FEATURES, request, UpdateFeaturesResponse)
         raise_error(response.error_code, response.error_message)
-        told = {row.feature: error_for_code(row.error_code, row.error_message) for row in response.results}
-        return {name: told.get(name) for name in levels}
+        errors = {row.feature: error_for_code(row.error_code, row.error_message) for row in response.results}
+        return {name: errors.get(name) for name in levels}
 
     async def unregister_broker(self, node_id: int) -> None:
-        """Have the cluster forget a broker that will not come back. Raises `BrokerIdNotRegistered` and the like."""
+        """Remove the registration of a decommissioned broker.
+
+        Args:
+            node_id: The broker.
+
+        Raises:
+            BrokerIdNotRegistered: The broker is unknown.
+        """
         response = await ask_controller(
             self._cluster,
             ApiKey.UNREGISTER_BROKER,

@@ -1,7 +1,4 @@
-"""Administration of replicas: where they lie, who leads, who writes to them, and having them moved.
-
-`admin.replicas` has it. Moves and elections are begun, not waited for.
-"""
+"""Log directories, leader elections, reassignments and producer state (`Admin.replicas`)."""
 
 from __future__ import annotations
 
@@ -52,14 +49,14 @@ Outcomes = dict[TopicPartition, "KafkaError | None"]
 
 
 class Election(IntEnum):
-    """Which leader is wanted; the numbers are the wire's."""
+    """The type of a leader election, with its protocol code."""
 
     PREFERRED = 0
     UNCLEAN = 1
 
 
 class ReplicaSize(NamedTuple):
-    """A replica on disk. One that is being moved to the directory is a future one, `offset_lag` behind the present."""
+    """A replica on disk. A future replica is being moved here and is `offset_lag` behind the current one."""
 
     size_bytes: int
     offset_lag: int
@@ -68,7 +65,7 @@ class ReplicaSize(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LogDirectory:
-    """A log directory of a broker. Sizes of its volume are None where the broker does not tell."""
+    """A broker's log directory. Volume sizes are None if the broker does not report them."""
 
     path: str
     replicas: Mapping[TopicPartition, ReplicaSize]
@@ -78,7 +75,7 @@ class LogDirectory:
 
 
 class ActiveProducer(NamedTuple):
-    """A producer as a partition remembers it; what it does not know is -1."""
+    """A producer's state in one partition. Unknown values are -1."""
 
     producer_id: int
     producer_epoch: int
@@ -89,7 +86,7 @@ class ActiveProducer(NamedTuple):
 
 
 class Reassignment(NamedTuple):
-    """A move that is under way."""
+    """A partition reassignment in progress."""
 
     replicas: Sequence[int]
     adding: Sequence[int]
@@ -97,7 +94,7 @@ class Reassignment(NamedTuple):
 
 
 class Replicas:
-    """What an administrator does with replicas."""
+    """Replica operations, available as `Admin.replicas`. Moves and elections are started, not awaited."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -107,7 +104,15 @@ class Replicas:
     async def log_dirs(
         self, node_id: int | None = None, partitions: Iterable[TopicPartition] | None = None
     ) -> dict[str, LogDirectory | KafkaError]:
-        """Return a broker's log directories by path (any broker's when None), with all replicas or these."""
+        """Describe a broker's log directories.
+
+        Args:
+            node_id: The broker, or None for any.
+            partitions: The replicas to include, or None for all.
+
+        Returns:
+            Each directory's description or error, by path.
+        """
         topics = None
         if partitions is not None:
             topics = [
@@ -125,7 +130,15 @@ class Replicas:
         }
 
     async def move_to_directories(self, node_id: int, paths: Mapping[TopicPartition, str]) -> Outcomes:
-        """Have a broker move replicas to other ones of its directories."""
+        """Move replicas between a broker's log directories.
+
+        Args:
+            node_id: The broker.
+            paths: The target directory of each partition.
+
+        Returns:
+            Each partition's error, or None.
+        """
         directories: defaultdict[str, list[TopicPartition]] = defaultdict(list)
         for partition, path in paths.items():
             directories[path].append(partition)
@@ -160,7 +173,15 @@ class Replicas:
     async def elect_leaders(
         self, partitions: Iterable[TopicPartition] | None = None, election: Election = Election.PREFERRED
     ) -> Outcomes:
-        """Have leaders elected anew, of all partitions when None. `ElectionNotNeeded` says that all is as wanted."""
+        """Trigger leader elections.
+
+        Args:
+            partitions: The partitions, or None for all.
+            election: Preferred or unclean.
+
+        Returns:
+            Each partition's error, or None. `ElectionNotNeeded` means that the leader is already correct.
+        """
         topics = None
         if partitions is not None:
             topics = [TopicPartitions(topic=name, partitions=numbers) for name, numbers in by_topic(partitions).items()]
@@ -174,7 +195,14 @@ class Replicas:
         }
 
     async def reassign(self, replicas: Mapping[TopicPartition, Sequence[int] | None]) -> Outcomes:
-        """Move partitions to these brokers; None takes a move back that is under way."""
+        """Reassign partitions to other brokers.
+
+        Args:
+            replicas: The new replicas of each partition. None cancels a reassignment.
+
+        Returns:
+            Each partition's error, or None.
+        """
         request = AlterPartitionReassignmentsRequest(
             timeout_ms=self._timeout_ms,
             topics=[
@@ -198,7 +226,14 @@ class Replicas:
     async def reassignments(
         self, partitions: Iterable[TopicPartition] | None = None
     ) -> dict[TopicPartition, Reassignment]:
-        """Return which moves are under way."""
+        """List the reassignments in progress.
+
+        Args:
+            partitions: The partitions, or None for all.
+
+        Returns:
+            The reassignment of each partition that has one.
+        """
         topics = None
         if partitions is not None:
             topics = [
@@ -223,7 +258,17 @@ class Replicas:
     async def producers(
         self, partitions: Iterable[TopicPartition]
     ) -> dict[TopicPartition, list[ActiveProducer] | KafkaError]:
-        """Return who has written to partitions lately, as their leaders remember it (KIP-664)."""
+        """List the active producers of partitions (KIP-664).
+
+        Args:
+            partitions: The partitions.
+
+        Returns:
+            Each partition's producers or error.
+
+        Raises:
+            UnknownTopicOrPartition: A topic does not exist.
+        """
         wanted = list(partitions)
         for name in {partition.topic for partition in wanted}:
             await self._cluster.topic(name, patience_ms=0)

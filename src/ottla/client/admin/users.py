@@ -1,7 +1,4 @@
-"""Administration of users: quotas and SCRAM credentials.
-
-`admin.users` has it. A password never leaves the client: what is sent is its salted hash (RFC 5802).
-"""
+"""Client quotas and SCRAM credentials (`Admin.users`). Passwords are sent only as salted hashes (RFC 5802)."""
 
 from __future__ import annotations
 
@@ -50,7 +47,7 @@ DEFAULT: Final = 1
 
 
 class QuotaEntity(NamedTuple):
-    """Whom a quota holds for; what is None plays no part. Each may be `DEFAULT_ENTITY`."""
+    """The user, client id or IP address to which a quota applies. Each may be None or `DEFAULT_ENTITY`."""
 
     user: str | None = None
     client_id: str | None = None
@@ -58,7 +55,7 @@ class QuotaEntity(NamedTuple):
 
     @property
     def parts(self) -> list[tuple[str, str | None]]:
-        """Types and names as on the wire, where None is the default."""
+        """The protocol's pairs of entity type and name; a name of None means the default."""
         named = (("user", self.user), ("client-id", self.client_id), ("ip", self.ip))
         return [(kind, None if name == DEFAULT_ENTITY else name) for kind, name in named if name is not None]
 
@@ -69,21 +66,21 @@ class QuotaEntity(NamedTuple):
 
 
 class ScramMechanism(IntEnum):
-    """How a credential is hashed; the numbers are the wire's."""
+    """A SCRAM hash function, with its protocol code."""
 
     SHA_256 = 1
     SHA_512 = 2
 
 
 class ScramCredential(NamedTuple):
-    """What a cluster tells of a credential."""
+    """The non-secret part of a SCRAM credential."""
 
     mechanism: ScramMechanism
     iterations: int
 
 
 class Users:
-    """What an administrator does with users."""
+    """Quota and credential operations, available as `Admin.users`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -91,7 +88,15 @@ class Users:
     async def quotas(
         self, entity: QuotaEntity | None = None, *, strict: bool = False
     ) -> dict[QuotaEntity, dict[str, float]]:
-        """Return the quotas that are set, or those of entities with these parts (`strict`: with no others)."""
+        """List quotas.
+
+        Args:
+            entity: Only entities with these components; None for all.
+            strict: Exclude entities that have further components.
+
+        Returns:
+            Each entity's quotas by name.
+        """
         components = [
             ComponentData(entity_type=kind, match_type=DEFAULT if name is None else EXACT, match=name)
             for kind, name in (entity.parts if entity is not None else ())
@@ -109,7 +114,15 @@ class Users:
     async def alter_quotas(
         self, changes: Mapping[QuotaEntity, Mapping[str, float | None]], *, validate_only: bool = False
     ) -> dict[QuotaEntity, KafkaError | None]:
-        """Set quotas by name (`producer_byte_rate`, ...); None takes one away."""
+        """Set or remove quotas.
+
+        Args:
+            changes: Values by quota name, such as `producer_byte_rate`, per entity. None removes a quota.
+            validate_only: Check the request without applying it.
+
+        Returns:
+            Each entity's error, or None.
+        """
         request = AlterClientQuotasRequest(
             entries=[
                 AlterClientQuotasRequestEntryData(
@@ -134,7 +147,14 @@ class Users:
     async def scram_credentials(
         self, users: Iterable[str] | None = None
     ) -> dict[str, list[ScramCredential] | KafkaError]:
-        """Return which credentials users have, all users when None; never a secret."""
+        """List SCRAM credentials, without secrets.
+
+        Args:
+            users: The user names, or None for all.
+
+        Returns:
+            Each user's credentials or error.
+        """
         names = None if users is None else [UserName(name=name) for name in users]
         response = await self._cluster.call(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
@@ -155,7 +175,17 @@ class Users:
         mechanism: ScramMechanism = ScramMechanism.SHA_512,
         iterations: int = DEFAULT_ITERATIONS,
     ) -> None:
-        """Give a user a password for SCRAM. Raises `UnacceptableCredential` and the like."""
+        """Create or replace a SCRAM credential.
+
+        Args:
+            user: The user name.
+            password: The password.
+            mechanism: The hash function.
+            iterations: The PBKDF2 iteration count.
+
+        Raises:
+            UnacceptableCredential: The name or iteration count is invalid.
+        """
         salt = secrets.token_bytes(SALT_BYTES)
         upsertion = ScramCredentialUpsertion(
             name=user,
@@ -167,7 +197,15 @@ class Users:
         await self._alter_scram(AlterUserScramCredentialsRequest(deletions=[], upsertions=[upsertion]))
 
     async def remove_scram_password(self, user: str, mechanism: ScramMechanism) -> None:
-        """Take a credential away. Raises `ResourceNotFound` where there is none."""
+        """Delete a SCRAM credential.
+
+        Args:
+            user: The user name.
+            mechanism: The credential's hash function.
+
+        Raises:
+            ResourceNotFound: The credential does not exist.
+        """
         deletion = ScramCredentialDeletion(name=user, mechanism=mechanism)
         await self._alter_scram(AlterUserScramCredentialsRequest(deletions=[deletion], upsertions=[]))
 

@@ -1,18 +1,11 @@
-"""`Consumer`: reads the partitions that it is told to, or those that its group gives to it.
-
-    async with Consumer("localhost:9092", auto_offset_reset="earliest") as consumer:
-        await consumer.assign_topics("orders")
-        async for record in consumer:
-            print(record.offset, record.value)
+"""The consumer's public interface.
 
     async with Consumer("localhost:9092", group="billing") as consumer:
         await consumer.subscribe("orders")
         async for record in consumer:
-            ...
+            print(record.offset, record.value)
 
-Records come one by one (`async for record in consumer`) or as they were batched (`async for batch in
-consumer.batches()`), which costs a fraction. The position moves when a record or batch is handed out. Fetching goes on
-in the background and is bounded in memory. Deserializers apply to single records; batches give bytes.
+Records are prefetched within a memory limit. The position advances when a record or batch is returned.
 """
 
 from __future__ import annotations
@@ -39,11 +32,29 @@ from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 
 if TYPE_CHECKING:
-    from ottla.client.consumer.group_consumer import GroupReading
+    from ottla.client.consumer.group_consumer import GroupConsumer
 
 
 class Consumer:
-    """A consumer. With a group it may subscribe and commit; else partitions and positions are the caller's to keep."""
+    """Reads assigned partitions, or subscribed topics as a member of a group.
+
+    Tasks on one event loop may share a consumer; each record goes to exactly one of them.
+
+    Args:
+        bootstrap: HOST:PORT addresses, as a list or separated by commas.
+        settings: Fetch settings.
+        auto_offset_reset: Overrides the value in `settings`.
+        isolation_level: Overrides the value in `settings`.
+        key_deserializer: Converts the keys of single records. Batches always hold bytes.
+        value_deserializer: The same for values.
+        group: A group id or `GroupSettings`. Required to subscribe or commit.
+        cluster: Connection and retry settings.
+        clock: The time source for `by_duration` resets.
+        on_retry: Called on the event loop with the error of each partition fetch that will be retried.
+
+    Raises:
+        ValueError: An address or setting is invalid.
+    """
 
     def __init__(
         self,
@@ -58,10 +69,6 @@ class Consumer:
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """`auto_offset_reset` and `isolation_level` override `settings`; a `group` may be just its id.
-
-        Raises `ValueError` for wrong ones.
-        """
         fetching = _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level)
         self._settings = fetching
         self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
@@ -77,16 +84,24 @@ class Consumer:
             value_deserializer=value_deserializer,
         )
         self._group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
-        self._group: GroupReading | None = None
+        self._group: GroupConsumer | None = None
 
-    # ---- life
+    # ---- lifecycle
 
     async def start(self) -> None:
-        """Reach the cluster. Raises `ClusterUnreachable`."""
+        """Connect to the cluster.
+
+        Raises:
+            ClusterUnreachable: No bootstrap address responds.
+        """
         await self._cluster.start()
 
     async def close(self) -> None:
-        """Leave the group, stop fetching and close the connections. With auto-commit, positions are committed."""
+        """Auto-commit if enabled, leave the group and disconnect.
+
+        Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
+        listener is raised after the consumer has closed.
+        """
         if self._group is not None:
             await self._group.close()
         await self._fetcher.close()
@@ -105,12 +120,17 @@ class Consumer:
     ) -> None:
         await self.close()
 
-    # ---- what is read
+    # ---- assignment
 
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
-        """Read exactly these partitions; those that stay keep their position, new ones begin at the default.
+        """Replace the assignment. Retained partitions keep their position; new ones start at `auto_offset_reset`.
 
-        Raises `UnknownTopicOrPartition` for what the cluster does not have.
+        Args:
+            partitions: The partitions to read.
+
+        Raises:
+            UnknownTopicOrPartition: A partition does not exist.
+            ValueError: The consumer is subscribed.
         """
         if self._group is not None and self._group.is_subscribed:
             raise ValueError("this consumer has subscribed; its group assigns its partitions")
@@ -122,13 +142,13 @@ class Consumer:
             if not 0 <= partition.partition < count:
                 raise UnknownTopicOrPartition(f"{partition} does not exist; the topic has {count} partitions")
         default = self._reset.timestamp_ms()
-        for state in self._read_exactly(wanted):
+        for state in self._set_assignment(wanted):
             if default is not None:
                 state.seek_to_time(default)
         self._fetcher.kick_soon()
 
-    def _read_exactly(self, wanted: Sequence[TopicPartition]) -> Sequence[PartitionState]:
-        """Return those that are new; they have no position yet."""
+    def _set_assignment(self, wanted: Sequence[TopicPartition]) -> Sequence[PartitionState]:
+        """Replace the assignment and return the new partitions, which have no position yet."""
         before = dict(self._subscription.states)
         new = self._subscription.assign(wanted)
         for partition in before.keys() - self._subscription.states.keys():
@@ -136,11 +156,29 @@ class Consumer:
         return new
 
     async def assign_topics(self, *topics: str) -> None:
-        """Read all partitions of these topics, as they are now."""
+        """Assign all current partitions of some topics.
+
+        Args:
+            *topics: The topic names.
+
+        Raises:
+            UnknownTopicOrPartition: A topic does not exist.
+            ValueError: The consumer is subscribed.
+        """
         await self.assign([partition for topic in topics for partition in await self.partitions_of(topic)])
 
     async def partitions_of(self, topic: str) -> list[TopicPartition]:
-        """Return a topic's partitions. Raises `UnknownTopicOrPartition`."""
+        """Look up a topic's partitions.
+
+        Args:
+            topic: The topic name.
+
+        Returns:
+            The partitions in order.
+
+        Raises:
+            UnknownTopicOrPartition: The topic does not exist.
+        """
         info = await self._cluster.topic(topic, patience_ms=0)
         return [TopicPartition(topic, row.partition) for row in info.partitions]
 
@@ -153,12 +191,17 @@ class Consumer:
     async def subscribe(
         self, *topics: str, pattern: str | None = None, listener: RebalanceListener | None = None
     ) -> None:
-        """Read these topics together with the other members of the group, from where the group has got.
+        """Join the group and read from its committed offsets, replacing any earlier subscription.
 
-        `pattern` is in RE2 syntax and for groups of the new protocol only. Subscribing anew replaces what was before.
-        Raises `ValueError` without a group.
+        Args:
+            *topics: The topic names.
+            pattern: An RE2 pattern of topic names. Requires `group_protocol="consumer"`.
+            listener: Notified of assignment changes.
+
+        Raises:
+            ValueError: There is no group, neither topic nor pattern, or the protocol does not support patterns.
         """
-        await self._reading().subscribe(topics, pattern, listener or RebalanceListener())
+        await self._require_group().subscribe(topics, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Leave the group."""
@@ -166,8 +209,16 @@ class Consumer:
             await self._group.unsubscribe()
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
-        """Commit these offsets, or where this consumer has got. Raises why a partition was refused."""
-        await self._reading().commit(
+        """Commit offsets for the group.
+
+        Args:
+            offsets: The next offset to read for each partition; by default the current positions.
+
+        Raises:
+            KafkaError: The coordinator rejected an offset.
+            ValueError: The consumer has no group.
+        """
+        await self._require_group().commit(
             None
             if offsets is None
             else {
@@ -177,22 +228,33 @@ class Consumer:
         )
 
     async def committed(self, *partitions: TopicPartition) -> Mapping[TopicPartition, OffsetAndMetadata]:
-        """Return what the group has committed, for all partitions when none is named; those without are left out."""
-        return await self._reading().committed(partitions)
+        """Fetch the group's committed offsets, waiting for pending transactional commits.
 
-    def _reading(self) -> GroupReading:
+        Args:
+            *partitions: The partitions; all if none is given.
+
+        Returns:
+            The offset of each partition that has one.
+
+        Raises:
+            KafkaError: The lookup failed.
+            ValueError: The consumer has no group.
+        """
+        return await self._require_group().committed(partitions)
+
+    def _require_group(self) -> GroupConsumer:
         if self._group is None:
             if self._group_settings is None:
                 raise ValueError("this consumer has no group; give it one: Consumer(..., group=...)")
             from ottla.client.consumer.group_consumer import (
-                GroupReading,  # groups are much code, and many consumers have none
+                GroupConsumer,  # imported lazily: many consumers have no group
             )
 
-            self._group = GroupReading(
+            self._group = GroupConsumer(
                 self._cluster,
                 self._group_settings,
                 self._subscription,
-                read_exactly=self._read_exactly,
+                set_assignment=self._set_assignment,
                 kick=self._fetcher.kick_soon,
                 wake=self._buffer.wake,
                 reset=self._reset,
@@ -202,10 +264,15 @@ class Consumer:
     # ---- positions
 
     def seek(self, partition: TopicPartition, offset: int | OffsetAndMetadata) -> None:
-        """Go on at an offset. Raises `NotAssigned`, `OffsetOutOfRange` for a negative one.
+        """Set a partition's position.
 
-        With the leader epoch of an `OffsetAndMetadata`, the leader first says whether the record before it is still
-        there.
+        Args:
+            partition: An assigned partition.
+            offset: The next offset to read. With a leader epoch, the log is first checked for truncation.
+
+        Raises:
+            NotAssigned: The partition is not assigned.
+            OffsetOutOfRange: The offset is negative.
         """
         place = offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
         if place.offset < 0:
@@ -216,15 +283,37 @@ class Consumer:
         self._fetcher.kick_soon()
 
     def seek_to_beginning(self, *partitions: TopicPartition) -> None:
-        """Go to the first record of these partitions, of all assigned ones when none is named."""
+        """Seek to the first record.
+
+        Args:
+            *partitions: The partitions; all if none is given.
+
+        Raises:
+            NotAssigned: A partition is not assigned.
+        """
         self._seek_to_time(partitions, EARLIEST_TIMESTAMP)
 
     def seek_to_end(self, *partitions: TopicPartition) -> None:
-        """Go past the last record of these partitions, of all assigned ones when none is named."""
+        """Seek past the last record.
+
+        Args:
+            *partitions: The partitions; all if none is given.
+
+        Raises:
+            NotAssigned: A partition is not assigned.
+        """
         self._seek_to_time(partitions, LATEST_TIMESTAMP)
 
     def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
-        """Go to the first record at or after a moment, past the end where there is none."""
+        """Seek to the first record at or after a time, or to the end if there is none.
+
+        Args:
+            timestamp_ms: Milliseconds since the Unix epoch.
+            *partitions: The partitions; all if none is given.
+
+        Raises:
+            NotAssigned: A partition is not assigned.
+        """
         self._seek_to_time(partitions, timestamp_ms)
 
     def _seek_to_time(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> None:
@@ -234,9 +323,17 @@ class Consumer:
         self._fetcher.kick_soon()
 
     async def position(self, partition: TopicPartition) -> int:
-        """Return the offset of the next record that will be handed out, waiting until it is known.
+        """Get a partition's position, waiting for a pending offset lookup.
 
-        Raises `NotAssigned`, and what kept the position from being found.
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The next offset to read.
+
+        Raises:
+            NotAssigned: The partition is not assigned.
+            KafkaError: The lookup failed.
         """
         state = self._subscription.state(partition)
         if state.reset_timestamp_ms is None and not state.has_position:
@@ -248,31 +345,71 @@ class Consumer:
         return state.position
 
     def known_position(self, partition: TopicPartition) -> int | None:
-        """Return the position without waiting, None while it is not known. Raises `NotAssigned`."""
+        """Get a partition's position without waiting.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The next offset to read, or None if not known yet.
+
+        Raises:
+            NotAssigned: The partition is not assigned.
+        """
         state = self._subscription.state(partition)
         return state.position if state.has_position else None
 
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]:
-        """Return the first offset of each partition."""
+        """Look up log start offsets.
+
+        Args:
+            partitions: Any partitions, assigned or not.
+
+        Returns:
+            The first offset of each.
+
+        Raises:
+            KafkaError: A lookup failed.
+        """
         return await self._offsets_at(partitions, EARLIEST_TIMESTAMP)
 
     async def end_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]:
-        """Return the offset after the last record of each partition that this consumer may see."""
+        """Look up end offsets.
+
+        Args:
+            partitions: Any partitions, assigned or not.
+
+        Returns:
+            The high watermark of each, or the last stable offset under READ_COMMITTED.
+
+        Raises:
+            KafkaError: A lookup failed.
+        """
         return await self._offsets_at(partitions, LATEST_TIMESTAMP)
 
     async def offsets_for_times(
         self, timestamps_ms: Mapping[TopicPartition, int]
     ) -> Mapping[TopicPartition, OffsetAndTimestamp | None]:
-        """Return the first record at or after each moment, None where there is none."""
+        """Look up offsets by time.
+
+        Args:
+            timestamps_ms: A timestamp for each partition.
+
+        Returns:
+            The first record at or after each timestamp, or None if there is none.
+
+        Raises:
+            KafkaError: A lookup failed.
+        """
         await self._know_topics(timestamps_ms)
-        answers = _or_raise(await list_offsets(self._cluster, timestamps_ms, self._settings.isolation_level))
-        return {partition: answer if answer.offset >= 0 else None for partition, answer in answers.items()}
+        results = _or_raise(await list_offsets(self._cluster, timestamps_ms, self._settings.isolation_level))
+        return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
     async def _offsets_at(self, partitions: Iterable[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
         asked = dict.fromkeys(partitions, timestamp_ms)
         await self._know_topics(asked)
-        answers = _or_raise(await list_offsets(self._cluster, asked, self._settings.isolation_level))
-        return {partition: answer.offset for partition, answer in answers.items()}
+        results = _or_raise(await list_offsets(self._cluster, asked, self._settings.isolation_level))
+        return {partition: result.offset for partition, result in results.items()}
 
     async def _know_topics(self, partitions: Iterable[TopicPartition]) -> None:
         for name in {partition.topic for partition in partitions}:
@@ -281,13 +418,27 @@ class Consumer:
     # ---- pausing and lag
 
     def pause(self, *partitions: TopicPartition) -> None:
-        """Hand out nothing of these partitions (all when none is named) until `resume`; what was fetched is kept."""
+        """Stop returning records of some partitions until `resume`. Prefetched records are kept.
+
+        Args:
+            *partitions: The partitions; all if none is given.
+
+        Raises:
+            NotAssigned: A partition is not assigned.
+        """
         for state in self._subscription.chosen(partitions):
             state.is_paused = True
             self._collector.park(state)
 
     def resume(self, *partitions: TopicPartition) -> None:
-        """Go on with these partitions, all when none is named."""
+        """Resume paused partitions.
+
+        Args:
+            *partitions: The partitions; all if none is given.
+
+        Raises:
+            NotAssigned: A partition is not assigned.
+        """
         for state in self._subscription.chosen(partitions):
             state.is_paused = False
         self._fetcher.kick_soon()
@@ -298,20 +449,50 @@ class Consumer:
         return [partition for partition, state in self._subscription.states.items() if state.is_paused]
 
     def high_watermark(self, partition: TopicPartition) -> int | None:
-        """Return the high watermark as of the last answer, None before the first one. Raises `NotAssigned`."""
+        """Get the high watermark from the latest Fetch response.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The offset, or None before the first response.
+
+        Raises:
+            NotAssigned: The partition is not assigned.
+        """
         high_watermark = self._subscription.state(partition).high_watermark
         return high_watermark if high_watermark >= 0 else None
 
     def lag(self, partition: TopicPartition) -> int | None:
-        """Return how many offsets lie before the high watermark, None while unknown. Raises `NotAssigned`."""
+        """Get the distance from the position to the high watermark.
+
+        Args:
+            partition: An assigned partition.
+
+        Returns:
+            The number of offsets, or None if not known yet.
+
+        Raises:
+            NotAssigned: The partition is not assigned.
+        """
         return self._subscription.state(partition).lag
 
     # ---- records
 
     async def next_batch(self, timeout_ms: int | None = None) -> ConsumerBatch | None:
-        """Return the next records of some partition, None when none came in time; without `timeout_ms` wait for ever.
+        """Read the next batch of any assigned partition. This is much cheaper than reading single records.
 
-        Raises what went wrong with a partition; after `CorruptMessage` a `seek` goes past the damage.
+        Args:
+            timeout_ms: How long to wait; None waits indefinitely.
+
+        Returns:
+            The batch, or None on timeout.
+
+        Raises:
+            NotAssigned: There is no assignment or subscription.
+            ClientClosed: The consumer is closed.
+            KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
+                `CorruptMessage`, seek past the batch.
         """
         if self._group is not None:
             await self._group.at_poll()
@@ -382,8 +563,8 @@ def _with_overrides(
     return settings
 
 
-def _or_raise(answers: OffsetResults) -> dict[TopicPartition, OffsetAndTimestamp]:
-    for answer in answers.values():
-        if isinstance(answer, KafkaError):
-            raise answer
-    return {partition: answer for partition, answer in answers.items() if not isinstance(answer, KafkaError)}
+def _or_raise(results: OffsetResults) -> dict[TopicPartition, OffsetAndTimestamp]:
+    for result in results.values():
+        if isinstance(result, KafkaError):
+            raise result
+    return {partition: result for partition, result in results.items() if not isinstance(result, KafkaError)}

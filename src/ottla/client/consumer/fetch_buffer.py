@@ -1,12 +1,6 @@
-"""What fetches have brought and the application has not taken yet, in the order in which it came, errors among it.
+"""The queue of fetched data and errors between the fetcher and the application.
 
-The fetcher puts in, the consumer takes out, and waits here while there is nothing. How much may wait is the fetcher's
-to decide.
-
-What one fetch brought of one partition, opened batch by batch when the application gets there.
-
-Which records the application sees is `records.reading`'s to decide; here stands what is the client's own: whether a
-seek has outdated them, and how many bytes wait.
+Batches stay encoded until the application reaches them. A seek invalidates the partition's entries.
 """
 
 from __future__ import annotations
@@ -27,7 +21,7 @@ from ottla.records.record import Record
 
 
 class FetchedPartition:
-    """The batches of one partition in one answer. `next_offset` is where the application goes on after what it took."""
+    """One partition's batches from one Fetch response. `next_offset` follows the records returned so far."""
 
     __slots__ = ("_batches", "_reader", "seek_count", "state")
 
@@ -54,7 +48,7 @@ class FetchedPartition:
 
     @property
     def leader_epoch(self) -> int:
-        """Of the last batch that was passed, -1 before the first."""
+        """The epoch of the last batch read, or -1."""
         return self._reader.leader_epoch
 
     @property
@@ -63,9 +57,9 @@ class FetchedPartition:
         return self.seek_count != self.state.seek_count
 
     def next_records(self) -> list[Record]:
-        """Return the next batch's visible records, an empty list when there is no more; `next_offset` moves past them.
+        """Decode the next batch's visible records; an empty list means the end.
 
-        Raises `CorruptMessage` and the like for a damaged batch; the position stays before it.
+        Raises `CorruptMessage` or a similar error without advancing past the corrupt batch.
         """
         passed = self._reader.batches_passed
         records = self._reader.next_records()
@@ -77,7 +71,7 @@ class FetchedPartition:
 
 
 def describe_problem(partition: TopicPartition, problem: Problem) -> KafkaError:
-    """Return the error that the application gets: which partition, what is wrong, and how to go past it."""
+    """Return an error that names the corrupt batch and how to skip it."""
     where = f"the batch at offset {problem.base_offset}: " if problem.base_offset >= 0 else ""
     text = f"{partition}: {where}{problem.error}"
     if problem.next_offset >= 0:
@@ -86,7 +80,7 @@ def describe_problem(partition: TopicPartition, problem: Problem) -> KafkaError:
 
 
 class Failure(NamedTuple):
-    """An error that the application must hear of, unless it seeks away first."""
+    """An error to report, unless the application seeks or the partition recovers first."""
 
     state: PartitionState
     seek_count: int
@@ -98,46 +92,46 @@ class Failure(NamedTuple):
 
 
 class FetchBuffer:
-    """Answers and errors of one consumer, oldest first."""
+    """The fetched data and errors of one consumer, oldest first."""
 
     def __init__(self) -> None:
         self._arrived: deque[FetchedPartition | Failure] = deque()
-        self._has_news = asyncio.Event()
-        self._mistake: BaseException | None = None
+        self._changed = asyncio.Event()
+        self._fatal_error: BaseException | None = None
 
-    # ---- what fetching puts in
+    # ---- called by the fetcher
 
     def add(self, fetched: FetchedPartition) -> None:
-        """Keep an answer, and wake who waits."""
+        """Queue fetched data and wake pending polls."""
         self._arrived.append(fetched)
-        self._has_news.set()
+        self._changed.set()
 
     def add_failure(self, state: PartitionState, error: KafkaError) -> None:
-        """Keep an error, and wake who waits; nothing when the application has yet to hear of an earlier one."""
-        is_told = any(
+        """Queue an error, unless the partition already has one queued."""
+        is_queued = any(
             isinstance(item, Failure) and item.state is state and not item.is_outdated for item in self._arrived
         )
-        if not is_told:
+        if not is_queued:
             self._arrived.append(Failure(state, state.seek_count, about_partition(state.partition, error)))
-            self._has_news.set()
+            self._changed.set()
 
     def end(self, task: asyncio.Task[None]) -> None:
-        """A task that ends with anything but a Kafka error shows a mistake of ours: hand it on instead of going on."""
+        """Pass a task's unexpected exception on to the application."""
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._mistake = error
-            self._has_news.set()
+            self._fatal_error = error
+            self._changed.set()
 
     @property
     def has_ended(self) -> bool:
-        """Nothing more may be put in, since a mistake of ours came first."""
-        return self._mistake is not None
+        """Whether an unexpected exception has stopped fetching."""
+        return self._fatal_error is not None
 
-    # ---- what the consumer takes
+    # ---- called by the consumer
 
     def take(self) -> FetchedPartition | None:
-        """Return the oldest waiting answer of a partition that is not paused. Raises an error that came before it."""
-        if self._mistake is not None:
-            raise self._mistake
+        """Return the oldest data of an unpaused partition, or raise an error queued before it."""
+        if self._fatal_error is not None:
+            raise self._fatal_error
         held: list[FetchedPartition] = []
         try:
             while self._arrived:
@@ -154,7 +148,7 @@ class FetchBuffer:
             self._arrived.extendleft(reversed(held))
 
     def put_back(self, fetched: FetchedPartition) -> None:
-        """Keep what a paused partition still holds for later."""
+        """Requeue the remaining data of a paused partition."""
         self._arrived.appendleft(fetched)
 
     def raise_error_of(self, partition: TopicPartition) -> None:
@@ -165,15 +159,15 @@ class FetchBuffer:
                 raise item.error
 
     def wake(self) -> None:
-        """Let whoever waits look again."""
-        self._has_news.set()
+        """Wake pending polls."""
+        self._changed.set()
 
     async def wait_until(self, deadline: float | None) -> bool:
-        """Wait for news; False when none came before the loop's time `deadline`."""
-        self._has_news.clear()
+        """Wait for a change. Return False if the loop time `deadline` passes first."""
+        self._changed.clear()
         try:
             async with asyncio.timeout_at(deadline):
-                await self._has_news.wait()
+                await self._changed.wait()
         except TimeoutError:
             return False
         return True

@@ -1,7 +1,7 @@
-"""What the application is being given: one fetched answer at a time, batch by batch or record by record.
+"""Returns buffered data as batches or single records, and advances the positions.
 
-A batch of which single records are handed out is open; it is parked while its partition is paused, and forgotten when
-the application seeks. The position moves with what is handed out, so that it always says what has been.
+Nothing here awaits, so taking a record and advancing past it is atomic under concurrency and cancellation. A partly
+returned batch is parked while its partition is paused and dropped on a seek.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class OpenBatch:
 
 
 class FetchCollector:
-    """Hands out what one consumer has fetched. `kick` has more fetched when an answer is used up."""
+    """Drains one consumer's buffer. Calls `kick` when a partition's fetched data is used up."""
 
     def __init__(
         self,
@@ -150,17 +150,17 @@ class FetchCollector:
             for row in rows
         ]
 
-    # ---- what the application does in between
+    # ---- seeking and pausing
 
     def forget(self, state: PartitionState) -> None:
-        """Drop what was decoded before a seek; the fetched bytes outdate themselves."""
+        """Drop a partition's decoded records. Buffered data is invalidated by `seek_count`."""
         if self._opened is not None and self._opened.state is state:
             self._opened = None
             self._records = iter(())
         self._parked = [opened for opened in self._parked if opened.state is not state]
 
     def park(self, state: PartitionState) -> None:
-        """Put the open batch of a partition aside until it is paused no longer."""
+        """Set aside the open batch of a paused partition."""
         if self._opened is not None and self._opened.state is state:
             self._parked.append(self._opened)
             self._opened = None

@@ -1,8 +1,4 @@
-"""What an error about one partition means for the reading of it: again at once, later, from elsewhere, or not at all.
-
-Those that fetch and those that look for positions both come here. An error reaches the application when trying again
-cannot help, or has not helped for long.
-"""
+"""Handles partition errors from fetches and offset lookups: retry, reset the offset, or report."""
 
 from __future__ import annotations
 
@@ -20,7 +16,7 @@ MAX_FAILURES: Final = 10
 
 
 class FetchErrors:
-    """Takes the errors of one consumer's partitions."""
+    """The error policy of one consumer."""
 
     def __init__(self, cluster: Cluster, reset: OffsetReset, buffer: FetchBuffer) -> None:
         self._cluster = cluster
@@ -28,13 +24,13 @@ class FetchErrors:
         self._buffer = buffer
 
     def take(self, state: PartitionState, error: KafkaError, *, has_moved: bool = False) -> None:
-        """Try again: at once where the leader is known, else later; or go where the settings say."""
+        """Handle a partition's error code. `has_moved` retries at once, because the new leader is known."""
         was_at_follower = state.forget_replica()
         reset = self._reset.timestamp_ms()
         if has_moved:
             return
         if isinstance(error, OffsetOutOfRange) and (was_at_follower or not state.is_drained):
-            # the leader knows better; and what was fetched comes before what is missing
+            # Reset only on the leader's response, and only after the buffered records are consumed.
             state.retry_at = self._retry_at(1)
         elif isinstance(error, OffsetOutOfRange) and reset is not None:
             state.seek_to_time(reset)
@@ -44,11 +40,7 @@ class FetchErrors:
             self.fail(state, error)
 
     def fail(self, state: PartitionState, error: KafkaError) -> None:
-        """Try a partition again later; tell the application when that cannot help or did not for long.
-
-        Long is as many failures as `MAX_FAILURES`, or as long as a call may take: a broker that answers nothing fails
-        once in `request_timeout_ms`.
-        """
+        """Schedule a retry. Report the error if it is permanent or has lasted for `api_timeout_ms`."""
         now = asyncio.get_running_loop().time()
         if state.failures == 0:
             state.failing_since = now

@@ -1,8 +1,4 @@
-"""The consumer's side of incremental fetch sessions (KIP-227): say only what changed since the last request.
-
-Pure state: what the broker remembers about us, and the difference to what we want next. One session belongs to one
-connection's worth of requests to one broker; after any doubt it starts anew with a full request.
-"""
+"""Client state of an incremental fetch session (KIP-227), in which requests name only changed partitions."""
 
 from __future__ import annotations
 
@@ -13,13 +9,13 @@ from ottla.model import TopicId, TopicPartition
 from ottla.protocol.messages.fetch import FetchPartition, FetchTopic, ForgottenTopic
 
 FULL_EPOCH: Final = 0
-"""Names every partition, and asks the broker to remember them."""
+"""The epoch of a full fetch, which creates a session."""
 
 MAX_EPOCH: Final = 2**31 - 1
 
 
 class FetchPosition(NamedTuple):
-    """What a fetch asks of one partition."""
+    """The fetch parameters of one partition."""
 
     topic_id: TopicId
     offset: int
@@ -37,7 +33,7 @@ class SessionRequest(NamedTuple):
 
 
 class FetchSession:
-    """What one broker remembers of our partitions."""
+    """The partitions that one broker has cached for this consumer."""
 
     __slots__ = ("_epoch", "_id", "_known")
 
@@ -47,7 +43,7 @@ class FetchSession:
         self._known: dict[TopicPartition, FetchPosition] = {}
 
     def plan(self, wanted: Mapping[TopicPartition, FetchPosition]) -> SessionRequest:
-        """Return what to say so that the broker reads exactly `wanted`."""
+        """Return the changes that make the session fetch exactly `wanted`."""
         known = self._known
         self._known = dict(wanted)
         if self._epoch == FULL_EPOCH:
@@ -61,7 +57,7 @@ class FetchSession:
         return SessionRequest(self._id, self._epoch, changed, forgotten)
 
     def accept(self, session_id: int) -> None:
-        """The broker answered without an error of the session; id 0 means that it keeps none."""
+        """Advance after a successful response. Id 0 means that the broker created no session."""
         if session_id == 0:
             self._id, self._epoch = 0, FULL_EPOCH
         elif self._epoch == FULL_EPOCH or session_id != self._id:
@@ -70,16 +66,16 @@ class FetchSession:
             self._epoch = 1 if self._epoch == MAX_EPOCH else self._epoch + 1
 
     def reset(self, *, is_forgotten: bool = False) -> None:
-        """Name everything in the next request; the broker replaces the session unless it forgot it already."""
+        """Make the next request a full fetch. `is_forgotten` means that the broker has evicted the session."""
         self._epoch = FULL_EPOCH
         if is_forgotten:
             self._id = 0
 
 
-def topic_rows(said: SessionRequest) -> list[FetchTopic]:
-    """Return the positions as a Fetch request has them."""
+def topic_rows(plan: SessionRequest) -> list[FetchTopic]:
+    """Build the `topics` field of a Fetch request."""
     topics: dict[str, FetchTopic] = {}
-    for partition, position in said.positions:
+    for partition, position in plan.positions:
         topic = topics.get(partition.topic)
         if topic is None:
             topic = topics[partition.topic] = FetchTopic(
@@ -96,10 +92,10 @@ def topic_rows(said: SessionRequest) -> list[FetchTopic]:
     return list(topics.values())
 
 
-def forgotten_rows(said: SessionRequest) -> list[ForgottenTopic]:
-    """Return what is forgotten as a Fetch request has it."""
+def forgotten_rows(plan: SessionRequest) -> list[ForgottenTopic]:
+    """Build the `forgotten_topics_data` field of a Fetch request."""
     topics: dict[tuple[str, TopicId], ForgottenTopic] = {}
-    for partition, topic_id in said.forgotten:
+    for partition, topic_id in plan.forgotten:
         topic = topics.setdefault(
             (partition.topic, topic_id), ForgottenTopic(topic=partition.topic, topic_id=topic_id, partitions=[])
         )

@@ -1,10 +1,7 @@
-"""Keeps records coming: fetches ahead from every leader of an assigned partition, within a bound of memory.
+"""Prefetches records from partition leaders, or preferred replicas (KIP-392), into the `FetchBuffer`.
 
-Each broker has at most one Fetch under way, on a connection of its own, since a broker may hold it for long. A broker
-is asked again when none of its partitions holds as much as one fetch may bring, so that a full partition neither
-starves the others nor hides behind their long poll. A leader may send us to a follower that is nearer (KIP-392). What
-comes waits in `fetch_buffer`; where partitions are read from `offset_fetcher` finds out, what an error means for one
-`fetch_errors` decides.
+Each broker has at most one Fetch in flight, on a dedicated connection. The next is sent once none of the broker's
+partitions has a full fetch buffered, so a busy partition neither starves the others nor waits for their long poll.
 """
 
 from __future__ import annotations
@@ -43,24 +40,34 @@ TOPIC_IDS_FROM: Final = 13
 
 @dataclass(frozen=True, slots=True)
 class FetchSettings:
-    """How records are fetched. Names and defaults are those of Kafka's consumer, `max_buffered_bytes` is ours."""
+    """Fetch settings, with the names and defaults of Kafka's consumer.
+
+    Attributes:
+        fetch_min_bytes: The broker waits for this much data before responding.
+        fetch_max_wait_ms: The limit of that wait.
+        fetch_max_bytes: The size limit of a response.
+        max_partition_fetch_bytes: The size limit per partition in a response.
+        max_buffered_bytes: Fetching stops while unpaused partitions have this much buffered. Not a Kafka setting.
+        isolation_level: READ_COMMITTED hides open and aborted transactions.
+        auto_offset_reset: Where to start without a valid position: "earliest", "latest", "none" (raise an error), or an
+            ISO 8601 age such as "by_duration:P7D" (KIP-1106).
+        check_crcs: Whether to verify batch checksums.
+        client_rack: Lets the leader select a nearby replica to read from.
+    """
 
     fetch_min_bytes: int = 1
     fetch_max_wait_ms: int = 500
     fetch_max_bytes: int = 52_428_800
     max_partition_fetch_bytes: int = 1_048_576
     max_buffered_bytes: int = 67_108_864
-    """No fetch starts while so much waits for the application."""
     isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     auto_offset_reset: str = "latest"
-    """Where to go when the position is out of range: "earliest", "latest", "none" for an error, or "by_duration:P7D"
-    for records that are at most so old (KIP-1106; an ISO 8601 duration in days, hours, minutes, seconds)."""
     check_crcs: bool = True
     client_rack: str = ""
 
 
 class Fetcher:
-    """Fetches for one consumer. `kick` starts whatever is due; nothing else has to be called for progress."""
+    """The fetch loop of one consumer, driven by `kick`."""
 
     def __init__(
         self,
@@ -86,7 +93,7 @@ class Fetcher:
         self._is_closed = False
 
     async def close(self) -> None:
-        """Stop fetching. Brokers drop sessions that are used no more by themselves, when they need room."""
+        """Stop fetching. Brokers evict the unused fetch sessions themselves."""
         self._is_closed = True
         if self._wake_timer is not None:
             self._wake_timer.cancel()
@@ -97,16 +104,16 @@ class Fetcher:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    # ---- what to do next
+    # ---- scheduling
 
     def kick_soon(self) -> None:
-        """Have `kick` run once what happens now is over, so that several seeks make one fetch."""
+        """Schedule `kick`, so that consecutive seeks cause one fetch."""
         if not self._is_kicked:
             self._is_kicked = True
             asyncio.get_running_loop().call_soon(self.kick)
 
     def kick(self) -> None:
-        """Start the requests that are due: positions first, then a fetch from each idle broker with room."""
+        """Start pending offset lookups, and a fetch from each idle broker if the buffer has space."""
         self._is_kicked = False
         if self._is_closed or self._buffer.has_ended:
             return
@@ -150,7 +157,7 @@ class Fetcher:
         self._wake_timer = asyncio.get_running_loop().call_at(when, self.kick)
 
     def _source_of(self, state: PartitionState, now: float) -> int | None:
-        """Return the broker to read from: the leader, or the follower that it named; None when no leader is known."""
+        """Return the preferred replica or the leader, or None if the leader is unknown."""
         leader = self._cluster.leader_of(state.partition)
         replica = state.preferred_replica
         if leader is None or replica is None:
@@ -181,14 +188,14 @@ class Fetcher:
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
             session = self._session(node_id, connection)
-            response, names = await self._ask(connection, session.plan(wanted), wanted)
-            if not self._is_refused(session, response):
+            response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
+            if not self._is_session_rejected(session, response):
                 for topic in response.responses:
                     name = names.get(TopicId(topic.topic_id), topic.topic) or topic.topic
                     for row in topic.partitions:
                         state = states.get(TopicPartition(name, row.partition_index))
                         if state is not None and seek_counts[state.partition] == state.seek_count:
-                            self._take_row(state, row, response)
+                            self._handle_partition(state, row, response)
         except KafkaError as error:
             self._cluster.refresh_soon()
             for state in states.values():
@@ -199,15 +206,15 @@ class Fetcher:
             self.kick()
 
     def _session(self, node_id: int, connection: Connection) -> FetchSession:
-        """A session lives as long as its connection: another connection may lead to another process."""
+        """Return the connection's session. A new connection may reach a restarted broker, so it gets a new one."""
         known, session = self._sessions[node_id]
         if known is not connection:
             session = FetchSession()
             self._sessions[node_id] = (connection, session)
         return session
 
-    async def _ask(
-        self, connection: Connection, said: SessionRequest, wanted: Mapping[TopicPartition, FetchPosition]
+    async def _send_fetch(
+        self, connection: Connection, plan: SessionRequest, wanted: Mapping[TopicPartition, FetchPosition]
     ) -> tuple[FetchResponse, dict[TopicId, str]]:
         settings = self._settings
         version = connection.version_for(ApiKey.FETCH)
@@ -219,10 +226,10 @@ class Fetcher:
             min_bytes=settings.fetch_min_bytes,
             max_bytes=settings.fetch_max_bytes,
             isolation_level=settings.isolation_level,
-            session_id=said.session_id,
-            session_epoch=said.session_epoch,
-            topics=topic_rows(said),
-            forgotten_topics_data=forgotten_rows(said),
+            session_id=plan.session_id,
+            session_epoch=plan.session_epoch,
+            topics=topic_rows(plan),
+            forgotten_topics_data=forgotten_rows(plan),
             rack_id=settings.client_rack,
         )
         timeout_ms = self._cluster.settings.connection.request_timeout_ms + settings.fetch_max_wait_ms
@@ -230,8 +237,8 @@ class Fetcher:
         assert isinstance(response, FetchResponse)
         return response, names
 
-    def _is_refused(self, session: FetchSession, response: FetchResponse) -> bool:
-        """Take the session's side of an answer. True when it brings nothing and all must be named again."""
+    def _is_session_rejected(self, session: FetchSession, response: FetchResponse) -> bool:
+        """Update the session. Return True if the broker rejected it and a full fetch is needed."""
         error = error_for_code(response.error_code)
         if error is None:
             session.accept(response.session_id)
@@ -242,7 +249,7 @@ class Fetcher:
         session.reset()
         raise error
 
-    def _take_row(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> None:
+    def _handle_partition(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> None:
         error = error_for_code(row.error_code)
         if error is not None:
             self._errors.take(state, error, has_moved=self._learn_leader(state, row, response))
@@ -257,11 +264,11 @@ class Fetcher:
         state.log_start_offset = max(state.log_start_offset, row.log_start_offset)
         assert row.records is None or isinstance(row.records, memoryview)
         if row.records:
-            self._take_records(state, row, row.records)
+            self._buffer_records(state, row, row.records)
 
-    def _take_records(self, state: PartitionState, row: PartitionData, records: memoryview) -> None:
+    def _buffer_records(self, state: PartitionState, row: PartitionData, records: memoryview) -> None:
         batches, problem = split_readable(records, with_legacy=True)
-        if not batches and problem is not None:  # behind other batches it is met again, at the beginning
+        if not batches and problem is not None:  # after valid batches, the next fetch starts at the bad one
             self._errors.take(
                 state, type(problem.error)(f"{state.partition} at offset {state.fetch_offset}: {problem.error}")
             )
@@ -280,7 +287,7 @@ class Fetcher:
         self._buffer.add(fetched)
 
     def _learn_leader(self, state: PartitionState, row: PartitionData, response: FetchResponse) -> bool:
-        """Take over the leader that the answer names (KIP-951); True when that is news."""
+        """Apply the response's leader hint (KIP-951). Return whether the leader changed."""
         addresses = [BrokerAddress(one.node_id, one.host, one.port, one.rack) for one in response.node_endpoints]
         leader = row.current_leader
         return self._cluster.learn_leader(state.partition, leader.leader_id, leader.leader_epoch, addresses)

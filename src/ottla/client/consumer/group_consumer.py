@@ -1,8 +1,7 @@
-"""A consumer in its group: follows what the membership says, and keeps what the group has read.
+"""Applies group assignments to a consumer and commits its offsets.
 
-New partitions begin where the group has committed, else at the consumer's default. Positions are committed when the
-application asks for its next record, since it has then done with those before: every `auto_commit_interval_ms`, before
-partitions go to others, and at the end.
+New partitions start at the committed offset, or else at `auto_offset_reset`. Auto-commit runs when the application
+polls, which implies that it has processed the earlier records: periodically, before a revocation, and on close.
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ from ottla.model import TopicPartition
 _log = logging.getLogger(__name__)
 
 STALE_EPOCH_ATTEMPTS = 10
-"""The epoch of a member may rise while a request of its is under way; it then asks again in the new one."""
+"""A commit is retried if the member epoch advances while it is in flight."""
 
 
-class GroupReading:
+class GroupConsumer:
     """The group side of one consumer (`membership.Assigner`)."""
 
     def __init__(
@@ -37,19 +36,16 @@ class GroupReading:
         settings: GroupSettings,
         subscription: Subscription,
         *,
-        read_exactly: Callable[[Sequence[TopicPartition]], Sequence[PartitionState]],
+        set_assignment: Callable[[Sequence[TopicPartition]], Sequence[PartitionState]],
         kick: Callable[[], None],
         wake: Callable[[], None],
         reset: OffsetReset,
     ) -> None:
-        """`read_exactly` changes what is read and returns what is new, `kick` starts fetching, `wake` ends a wait.
-
-        `reset` says where to begin without a committed offset.
-        """
+        """`set_assignment` returns the added partitions, `kick` starts fetching and `wake` wakes pending polls."""
         self._cluster = cluster
         self._settings = settings
         self._subscription = subscription
-        self._read_exactly = read_exactly
+        self._set_assignment = set_assignment
         self._kick = kick
         self._wake = wake
         self._reset = reset
@@ -64,14 +60,14 @@ class GroupReading:
         self._committing: asyncio.Task[None] | None = None
         self._committed: dict[TopicPartition, int] = {}
 
-    # ---- life
+    # ---- lifecycle
 
     @property
     def is_subscribed(self) -> bool:
         return self._membership is not None
 
     async def subscribe(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
-        """Become a member. Raises `ValueError` for a pattern that the protocol does not know."""
+        """Join the group. Raises `ValueError` for an empty or unsupported subscription."""
         if not topics and pattern is None:
             raise ValueError("nothing to subscribe to")
         if pattern is not None and self._settings.group_protocol == CLASSIC:
@@ -117,7 +113,7 @@ class GroupReading:
             self._failure = task.exception()
             self._wake()
 
-    # ---- what the application does
+    # ---- called by the application
 
     async def at_poll(self) -> None:
         """The application asks for records: let a rebalance happen, commit if due. Raises what ended the membership."""
@@ -139,37 +135,37 @@ class GroupReading:
         finally:
             self._gate.is_waiting = False
 
-    # ---- what the membership does
+    # ---- called by the membership
 
     @property
     def owned(self) -> Sequence[TopicPartition]:
         return list(self._subscription.states) if self.is_subscribed else []
 
     async def revoke(self, partitions: Sequence[TopicPartition]) -> None:
-        """Commit where these have got, if that is wanted, tell the application, and read them no more."""
+        """Auto-commit, notify the listener and stop reading these partitions."""
         if self._settings.enable_auto_commit:
             try:
                 await self.commit(self._positions(partitions))
             except KafkaError as error:
-                _log.warning("positions are not committed", extra={"partitions": partitions, "error": str(error)})
+                _log.warning("auto-commit failed", extra={"partitions": partitions, "error": str(error)})
         if partitions:
             await self._listener.on_revoked(partitions)
         gone = set(partitions)
-        self._read_exactly([partition for partition in self._subscription.states if partition not in gone])
+        self._set_assignment([partition for partition in self._subscription.states if partition not in gone])
 
     async def lose(self) -> None:
         lost = self.owned
-        self._read_exactly([])
+        self._set_assignment([])
         if lost:
             await self._listener.on_lost(lost)
 
     async def assign(self, partitions: Sequence[TopicPartition]) -> None:
-        """Read these too, from where the group has got."""
+        """Add partitions, starting at their committed offsets."""
         for topic in {partition.topic for partition in partitions}:
             await self._cluster.topic(topic)
         committed = await self.committed(partitions) if partitions else {}
         default = self._reset.timestamp_ms()
-        for state in self._read_exactly([*self._subscription.states, *partitions]):
+        for state in self._set_assignment([*self._subscription.states, *partitions]):
             known = committed.get(state.partition)
             if known is not None:
                 self._committed[state.partition] = known.offset
@@ -178,18 +174,20 @@ class GroupReading:
                 state.seek_to_time(default)
             else:
                 group_id = self._settings.group_id
-                raise OffsetOutOfRange(f"group {group_id} has no offset for {state.partition} and no default is set")
+                raise OffsetOutOfRange(
+                    f"group {group_id} has no offset for {state.partition} and auto_offset_reset is none"
+                )
         await self._listener.on_assigned(partitions)
         self._kick()
 
     # ---- offsets
 
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
-        """Commit these, or all positions. Raises why a partition was refused."""
+        """Commit these offsets, or all positions. Raises the first partition error."""
         wanted = self._positions(list(self._subscription.states)) if offsets is None else offsets
         for attempt in range(STALE_EPOCH_ATTEMPTS):
-            answers = await self._commit_once(wanted)
-            errors = {partition: error for partition, error in answers.items() if error is not None}
+            results = await self._commit_once(wanted)
+            errors = {partition: error for partition, error in results.items() if error is not None}
             if not errors:
                 return
             error = next(iter(errors.values()))
@@ -197,27 +195,27 @@ class GroupReading:
                 raise error
             wanted = {partition: wanted[partition] for partition in errors if partition in wanted}
             await asyncio.sleep(self._cluster.retry_delay_seconds(attempt + 1))
-        raise StaleMemberEpoch("the epoch of this member rises faster than it can commit")
+        raise StaleMemberEpoch("the member epoch changed during every commit attempt; commit again")
 
     async def _commit_once(
         self, offsets: Mapping[TopicPartition, OffsetAndMetadata]
     ) -> Mapping[TopicPartition, KafkaError | None]:
         membership = self._membership
         if membership is None:
-            answers = await commit_offsets(self._link, offsets)
+            results = await commit_offsets(self._link, offsets)
         else:
-            answers = await commit_offsets(self._link, offsets, membership.identity)
-        for partition, error in answers.items():
+            results = await commit_offsets(self._link, offsets, membership.identity)
+        for partition, error in results.items():
             if error is None and partition in offsets:
                 self._committed[partition] = offsets[partition].offset
-        return answers
+        return results
 
     async def committed(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return what the group has committed, for all partitions when none is named."""
+        """Return the committed offsets of these partitions, or of all if none is given."""
         return await fetch_committed(self._link, partitions or None)
 
     def _positions(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Where these have got, but for those that are committed as they are."""
+        """Return the positions that changed since the last commit."""
         states = [self._subscription.states[partition] for partition in partitions]
         return {
             state.partition: OffsetAndMetadata(state.position, state.position_epoch)
@@ -232,7 +230,7 @@ class GroupReading:
             self._commit_timer = asyncio.get_running_loop().call_later(seconds, self._commit_soon)
 
     def _commit_soon(self) -> None:
-        """Have the application commit when it comes by; at once where it waits."""
+        """Commit at the next poll, or now if a poll is waiting."""
         self._is_commit_due = True
         if self._gate.is_waiting:
             self._commit_in_background()
@@ -247,4 +245,4 @@ class GroupReading:
         try:
             await self.commit(positions)
         except KafkaError as error:
-            _log.warning("positions are not committed", extra={"group": self._settings.group_id, "error": str(error)})
+            _log.warning("auto-commit failed", extra={"group": self._settings.group_id, "error": str(error)})

@@ -1,14 +1,7 @@
-"""Finds out where to read: offsets for partitions that have no position, and whether a new leader has what was read.
+"""Resolves missing positions and validates existing ones after a leader change.
 
-Positions that are not known are asked of the leaders. A new leader is asked where the epoch of the last record that was
-read ended in its log (KIP-320); where it was cut off before the position, reading goes on from the first offset that
-differs, or the application hears of it. How the questions are put is in `offsets` and `truncation`.
-
-Whether what a consumer has read is still there after another broker took the lead (KIP-320).
-
-Asks the leaders where the leader epoch of the last record that was read ended in their logs: an end before the position
-means that records which were read have been cut off. What follows from that is decided by
-`offset_fetcher`.
+Validation asks the new leader for the end offset of the last consumed leader epoch (KIP-320). An end before the
+position means that the log was truncated: the consumer resumes at the divergent offset or raises `LogTruncated`.
 """
 
 from __future__ import annotations
@@ -36,7 +29,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 
 
 class EpochEnd(NamedTuple):
-    """The largest epoch that is not above the asked one, and the offset after its last record; -1 where unknown."""
+    """The highest epoch up to the requested one, and its end offset; -1 if unknown."""
 
     leader_epoch: int
     end_offset: int
@@ -46,20 +39,20 @@ EpochEnds = dict[TopicPartition, "EpochEnd | KafkaError"]
 
 
 async def find_epoch_ends(cluster: Cluster, epochs: Mapping[TopicPartition, int]) -> EpochEnds:
-    """Return for each partition where the leader epoch ended, or why that cannot be told. Asks once."""
+    """Return the end of each partition's leader epoch, or an error. Does not retry."""
     by_leader: defaultdict[int | None, dict[TopicPartition, int]] = defaultdict(dict)
     for partition, epoch in epochs.items():
         by_leader[cluster.leader_of(partition)][partition] = epoch
     ends: EpochEnds = {
         partition: LeaderNotAvailable(f"{partition} has no leader") for partition in by_leader.pop(None, ())
     }
-    asked = [_ask(cluster, node_id, rows) for node_id, rows in by_leader.items() if node_id is not None]
+    asked = [_request_epoch_ends(cluster, node_id, rows) for node_id, rows in by_leader.items() if node_id is not None]
     for rows in await asyncio.gather(*asked):
         ends.update(rows)
     return ends
 
 
-async def _ask(cluster: Cluster, node_id: int, epochs: Mapping[TopicPartition, int]) -> EpochEnds:
+async def _request_epoch_ends(cluster: Cluster, node_id: int, epochs: Mapping[TopicPartition, int]) -> EpochEnds:
     topics: defaultdict[str, list[OffsetForLeaderPartition]] = defaultdict(list)
     for partition, epoch in epochs.items():
         topics[partition.topic].append(
@@ -86,7 +79,7 @@ async def _ask(cluster: Cluster, node_id: int, epochs: Mapping[TopicPartition, i
 
 
 class OffsetFetcher:
-    """Looks for positions for one consumer."""
+    """Resolves and validates the positions of one consumer."""
 
     def __init__(
         self,
@@ -105,7 +98,7 @@ class OffsetFetcher:
         self._errors = errors
 
     def must_validate(self, state: PartitionState) -> bool:
-        """True when the leader has to say first whether it has what was read. The topic's metadata must be known."""
+        """Return whether the position needs validation. Requires the topic's metadata."""
         return state.has_position and state.must_validate(self._cluster.leader_epoch_of(state.partition))
 
     async def find_positions(self) -> None:
@@ -118,10 +111,10 @@ class OffsetFetcher:
             if any(self._cluster.leader_of(partition) is None for partition in self._subscription.states):
                 self._cluster.want(topics)
                 await self._cluster.refresh()
-            answers = await list_offsets(self._cluster, timestamps, self._isolation_level)
+            results = await list_offsets(self._cluster, timestamps, self._isolation_level)
             for state in states:
                 if state.seek_count == asked[state.partition]:
-                    self._take_position(state, answers[state.partition], timestamps[state.partition])
+                    self._apply_position(state, results[state.partition], timestamps[state.partition])
             await self._validate()
             for state in self._subscription.states.values():
                 if self._cluster.leader_of(state.partition) is None:
@@ -130,18 +123,18 @@ class OffsetFetcher:
             for state in self._subscription.states.values():
                 self._errors.fail(state, error)
 
-    def _take_position(self, state: PartitionState, answer: OffsetAndTimestamp | KafkaError, asked_ms: int) -> None:
-        if isinstance(answer, KafkaError):
-            self._errors.fail(state, answer)
-        elif answer.offset < 0:  # no record is that late: go on at the end
+    def _apply_position(self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, asked_ms: int) -> None:
+        if isinstance(result, KafkaError):
+            self._errors.fail(state, result)
+        elif result.offset < 0:  # no record is late enough
             assert asked_ms != LATEST_TIMESTAMP
             state.seek_to_time(LATEST_TIMESTAMP)
         else:
-            state.seek(answer.offset)
+            state.seek(result.offset)
             self._buffer.wake()
 
     async def _validate(self) -> None:
-        """Ask new leaders whether they have what was read before."""
+        """Check the positions of partitions with a new leader for truncation."""
         states = [
             state
             for state in self._subscription.states.values()
@@ -154,13 +147,13 @@ class OffsetFetcher:
         for state in states:
             seek_count, leader_epoch = asked[state.partition]
             if state.seek_count == seek_count:
-                missing = UnknownServerError("the broker's answer about leader epochs leaves it out")
-                self._take_epoch_end(state, ends.get(state.partition, missing), leader_epoch)
+                missing = UnknownServerError("missing from the OffsetForLeaderEpoch response")
+                self._apply_epoch_end(state, ends.get(state.partition, missing), leader_epoch)
 
-    def _take_epoch_end(self, state: PartitionState, end: EpochEnd | KafkaError, leader_epoch: int) -> None:
-        """Go on, or where the log was cut off, from the first offset that differs (as Kafka's consumer does)."""
+    def _apply_epoch_end(self, state: PartitionState, end: EpochEnd | KafkaError, leader_epoch: int) -> None:
+        """Accept the position, or handle truncation as Kafka's consumer does."""
         reset = self._reset.timestamp_ms()
-        if isinstance(end, UnsupportedVersion):  # a broker that cannot tell
+        if isinstance(end, UnsupportedVersion):  # old brokers cannot validate
             state.leader_epoch = leader_epoch
         elif isinstance(end, KafkaError):
             self._errors.take(state, end)
@@ -168,7 +161,7 @@ class OffsetFetcher:
             state.failures = 0
             state.leader_epoch = leader_epoch
         elif reset is None:
-            known = f"from offset {end.end_offset} on" if end.leader_epoch >= 0 else "but cannot tell from where on"
+            known = f"from offset {end.end_offset} on" if end.leader_epoch >= 0 else "at an unknown offset"
             what = f"{state.partition}: the log of the new leader differs {known}, before position {state.position}"
             self._errors.fail(state, LogTruncated(what, end.end_offset))
         elif end.leader_epoch < 0:

@@ -1,4 +1,4 @@
-"""What a consumer hands out: single records, or batches of them as they were fetched."""
+"""The records and batches that a consumer returns."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ class ConsumerRecord(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ConsumerBatch:
-    """Records of one partition in order of their offsets, never empty, keys and values as bytes.
+    """A non-empty run of one partition's records in offset order, with keys and values as bytes.
 
-    `next_offset` is where reading goes on; it may lie beyond the last record, as some records are not for consumers.
+    `next_offset` is the offset to commit after processing. It may skip control records and compacted offsets.
     """
 
     partition: TopicPartition

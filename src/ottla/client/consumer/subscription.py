@@ -1,14 +1,9 @@
-"""Which partitions a consumer reads and how far it is: pure state, no requests.
+"""The assigned partitions, their positions and the offset reset policy. No I/O.
 
-Each partition has two offsets: `fetch_offset`, from where the broker is asked next, runs ahead of `position`, the next
-record that the application gets. A seek moves both and raises `seek_count`, by which answers to earlier requests are
-recognized as outdated. While `reset_timestamp_ms` is set the partition has no offset yet and must ask its leader.
-`position_epoch` is the leader epoch of the last record before the position, by which a new leader can tell whether its
-log has that record too; `leader_epoch` is the one under which that is known to be so.
-
-auto.offset.reset: where to go without a position, in Kafka's words.
-
-"earliest", "latest", "none" for an error, or "by_duration:P7D" for the first record that is at most so old (KIP-1106).
+`fetch_offset`, the next offset to request, runs ahead of `position`, the next offset to return. A seek sets both and
+increments `seek_count`, which invalidates earlier responses. `reset_timestamp_ms` marks a pending offset lookup.
+`position_epoch` is the leader epoch of the last consumed record; `leader_epoch` is the epoch in which the position was
+last validated.
 """
 
 from __future__ import annotations
@@ -32,7 +27,7 @@ _UNITS_MS: Final = {"days": 86_400_000, "hours": 3_600_000, "minutes": 60_000, "
 
 
 class PartitionState:
-    """One assigned partition. Watermarks are -1 until the first answer."""
+    """One assigned partition. Watermarks are -1 until the first response."""
 
     __slots__ = (
         "buffered_bytes",
@@ -64,19 +59,19 @@ class PartitionState:
         self.leader_epoch = NO_LEADER_EPOCH
         self.position_epoch = NO_LEADER_EPOCH
         self.preferred_replica: int | None = None
-        """The follower that the leader sent us to (KIP-392), until the loop's time `preferred_until`."""
+        """The follower to read from (KIP-392) until the loop time `preferred_until`."""
         self.preferred_until = 0.0
         self.high_watermark = -1
         self.last_stable_offset = -1
         self.log_start_offset = -1
         self.buffered_bytes = 0
         self.failures = 0
-        """In a row, the first of which was at the loop's time `failing_since`."""
+        """Consecutive failures since the loop time `failing_since`."""
         self.failing_since = 0.0
         self.retry_at = 0.0
 
     def seek(self, offset: int, leader_epoch: int = NO_LEADER_EPOCH) -> None:
-        """Go on at an offset; what was fetched before is outdated. `leader_epoch` is that of the record before it."""
+        """Set the position and invalidate fetched data. `leader_epoch` is that of the preceding record."""
         self.position = self.fetch_offset = offset
         self.position_epoch = leader_epoch
         self.leader_epoch = NO_LEADER_EPOCH
@@ -87,7 +82,7 @@ class PartitionState:
         self.retry_at = 0.0
 
     def seek_to_time(self, timestamp_ms: int) -> None:
-        """Go on where the leader says that the timestamp (possibly a special one) is; no position until then."""
+        """Clear the position until the leader has resolved this timestamp."""
         self.seek(NO_OFFSET)
         self.reset_timestamp_ms = timestamp_ms
 
@@ -101,11 +96,11 @@ class PartitionState:
         return self.position == self.fetch_offset
 
     def must_validate(self, leader_epoch: int) -> bool:
-        """True when the present leader has to say first whether it has what was read (KIP-320)."""
+        """Return whether the position must be validated with the current leader (KIP-320)."""
         return self.position_epoch >= 0 and leader_epoch >= 0 and self.leader_epoch != leader_epoch
 
     def forget_replica(self) -> bool:
-        """Read from the leader again; False when that was so before."""
+        """Read from the leader again. Return whether a follower was in use."""
         had_one, self.preferred_replica = self.preferred_replica is not None, None
         return had_one
 
@@ -133,11 +128,11 @@ class Subscription:
         return self._states
 
     def assign(self, partitions: Iterable[TopicPartition]) -> Sequence[PartitionState]:
-        """Read exactly these partitions. Those that stay keep their position; returns those that are new."""
+        """Replace the assignment, keeping existing positions. Return the new partitions."""
         old = self._states
         self._states = {partition: old.get(partition) or PartitionState(partition) for partition in partitions}
         for partition in old.keys() - self._states.keys():
-            old[partition].seek(NO_OFFSET)  # outdates what is buffered or under way
+            old[partition].seek(NO_OFFSET)  # invalidates buffered and in-flight fetches
         return [state for partition, state in self._states.items() if partition not in old]
 
     def state(self, partition: TopicPartition) -> PartitionState:
@@ -157,30 +152,32 @@ class Subscription:
 
 
 class OffsetReset:
-    """What a reset means at any moment."""
+    """A parsed auto.offset.reset policy: earliest, latest, none or by_duration (KIP-1106)."""
 
-    __slots__ = ("_duration_ms", "_wall_ms", "_word")
+    __slots__ = ("_duration_ms", "_policy", "_wall_ms")
 
     def __init__(self, text: str, wall_ms: Callable[[], int]) -> None:
-        """`wall_ms` gives milliseconds since 1970. Raises `ValueError` for what Kafka's consumer would not take."""
-        self._word = text
+        """`wall_ms` returns Unix time in milliseconds. Raises `ValueError` for an invalid policy."""
+        self._policy = text
         self._wall_ms = wall_ms
         self._duration_ms: int | None = None
         if text.startswith(BY_DURATION):
             self._duration_ms = parse_duration_ms(text.removeprefix(BY_DURATION))
         elif text not in WORDS and text != NO_RESET:
-            raise ValueError(f"auto_offset_reset {text!r} is none of earliest, latest, none, by_duration:P1DT2H3M4S")
+            raise ValueError(
+                f"auto_offset_reset {text!r} is invalid; expected earliest, latest, none or by_duration:P7D"
+            )
 
     def timestamp_ms(self) -> int | None:
-        """Return the timestamp to ask the leader for, one of `model`'s special ones perhaps; None: that is an error."""
+        """Return the timestamp for ListOffsets, or None if the policy is `none`."""
         if self._duration_ms is not None:
             return max(0, self._wall_ms() - self._duration_ms)
-        return WORDS.get(self._word)
+        return WORDS.get(self._policy)
 
 
 def parse_duration_ms(text: str) -> int:
     """Return the milliseconds of an ISO 8601 duration in days, hours, minutes and seconds. Raises `ValueError`."""
     found = _DURATION.fullmatch(text)
     if found is None:
-        raise ValueError(f"{text!r} is no duration; P7D, PT1H30M and P1DT0.5S are some")
+        raise ValueError(f"{text!r} is not an ISO 8601 duration such as P7D, PT1H30M or P1DT0.5S")
     return round(sum(float(found[unit] or 0) * unit_ms for unit, unit_ms in _UNITS_MS.items()))

@@ -1,11 +1,11 @@
-"""Client-side assignors of classic groups: the leader decides with one of these who reads what. Pure functions.
+"""Partition assignors for classic groups, run by the group leader.
 
-* `range`: each topic's partitions in runs, members in the order of their ids, so that topics can be joined;
-* `roundrobin`: all partitions dealt out one by one;
-* `cooperative-sticky`: as even as can be, moving as little as can be. A partition that moves is given to nobody until
-  its old owner has let go of it, in a second rebalance (KIP-429).
+* `range`: contiguous ranges per topic, so that co-partitioned topics can be joined.
+* `roundrobin`: all partitions in turn.
+* `cooperative-sticky`: balanced with minimal movement. A moving partition stays unassigned until its owner has revoked
+  it (KIP-429).
 
-Names, results of the first two, and what is exchanged are those of Kafka's own clients.
+Names and wire formats match Kafka's clients, as do the results of the first two.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ottla.model import TopicPartition
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """A member as its subscription shows it. `owned` is what it had in generation `generation_id`."""
+    """A member's subscription, with the partitions that it owned in `generation_id`."""
 
     topics: Sequence[str]
     instance_id: str | None = None
@@ -29,12 +29,12 @@ class GroupMember:
 
 Members = Mapping[str, GroupMember]
 PartitionCounts = Mapping[str, int]
-"""How many partitions each topic has; topics that do not exist are not in it."""
+"""The partition count of each existing topic."""
 Assignment = dict[str, list[TopicPartition]]
 
 
 def assign_range(members: Members, topics: PartitionCounts) -> Assignment:
-    """Give each member a run of every topic that it wants, the first ones one more where it does not come out even."""
+    """Give each subscriber a contiguous range of each topic. The first subscribers share the remainder."""
     assigned: Assignment = {member_id: [] for member_id in members}
     for topic in sorted(topics):
         subscribers = _subscribers(members, topic)
@@ -50,7 +50,7 @@ def assign_range(members: Members, topics: PartitionCounts) -> Assignment:
 
 
 def assign_round_robin(members: Members, topics: PartitionCounts) -> Assignment:
-    """Deal out all partitions in the order of their names; who does not want a topic is passed over."""
+    """Assign the sorted partitions in turn, skipping members that do not subscribe to the topic."""
     assigned: Assignment = {member_id: [] for member_id in members}
     ordered = sorted(members, key=lambda member_id: _order(member_id, members[member_id]))
     turn = 0
@@ -71,13 +71,13 @@ def _subscribers(members: Members, topic: str) -> list[str]:
 
 
 def _order(member_id: str, member: GroupMember) -> tuple[bool, str]:
-    """Static members first, by their instances, so that they keep their place over restarts."""
+    """Sort static members first, by instance id, so that their order survives restarts."""
     return member.instance_id is None, member_id if member.instance_id is None else member.instance_id
 
 
 def assign_cooperative_sticky(members: Members, topics: PartitionCounts) -> Assignment:
-    """Even out how much members have, leaving out what must be given up first by somebody else."""
-    owners = _believable_owners(members, topics)
+    """Balance the assignment, omitting partitions that another member must revoke first."""
+    owners = _valid_owners(members, topics)
     assigned = _assign_sticky(members, topics, owners)
     return {
         member_id: [partition for partition in mine if owners.get(partition, member_id) == member_id]
@@ -85,8 +85,8 @@ def assign_cooperative_sticky(members: Members, topics: PartitionCounts) -> Assi
     }
 
 
-def _believable_owners(members: Members, topics: PartitionCounts) -> dict[TopicPartition, str]:
-    """Who owns what, by the claims of the latest generation; who claims what somebody else has too owns it not."""
+def _valid_owners(members: Members, topics: PartitionCounts) -> dict[TopicPartition, str]:
+    """Return the owners claimed in the latest generation, ignoring conflicting claims."""
     latest = max((member.generation_id for member in members.values() if member.owned), default=-1)
     owners: dict[TopicPartition, str] = {}
     disputed: set[TopicPartition] = set()
@@ -141,7 +141,7 @@ def _improve(
     placed: dict[TopicPartition, str],
     load: dict[str, int],
 ) -> bool:
-    """Move a partition to a member that has at least two less; say whether one has."""
+    """Move a partition to a member with at least two fewer. Return whether it moved."""
     owner = placed[partition]
     if load[owner] <= min(load[one] for one in subscribers[partition.topic]) + 1:
         return False
@@ -158,9 +158,9 @@ ASSIGNORS: Final[Mapping[str, Assignor]] = {
     "cooperative-sticky": assign_cooperative_sticky,
 }
 COOPERATIVE: Final = frozenset({"cooperative-sticky"})
-"""Assignors whose members keep what they have while they rejoin."""
+"""Assignors that let members keep their partitions while rejoining."""
 
 
 def is_cooperative(assignors: Iterable[str]) -> bool:
-    """Say whether members with these assignors keep what they have: only where none of them needs all to be free."""
+    """Return whether all these assignors support cooperative rebalancing."""
     return set(assignors) <= COOPERATIVE

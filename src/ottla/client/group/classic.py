@@ -1,7 +1,7 @@
-"""Membership in a classic group: JoinGroup, SyncGroup, heartbeats, LeaveGroup; the leader assigns for all.
+"""The classic group protocol: JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with assignment by the group leader.
 
-Eager members give everything up before they rejoin. Cooperative ones (KIP-429) rejoin with what they have, give up what
-the new assignment takes from them, and rejoin once more so that others get it.
+Eager members revoke all partitions before rejoining. Cooperative members (KIP-429) revoke only those that move, and
+then rejoin so that these can be reassigned.
 """
 
 from __future__ import annotations
@@ -56,12 +56,12 @@ SUBSCRIPTION_VERSION: Final = 3
 ASSIGNMENT_VERSION: Final = 3
 NO_GENERATION: Final = -1
 JOIN_GRACE_MS: Final = 5_000
-"""An answer to JoinGroup comes when all have joined or the rebalance timeout is over, and then needs a moment."""
+"""Added to the rebalance timeout, for which the coordinator may hold a JoinGroup."""
 SEVERAL_MEMBERS_FROM: Final = 3
 
 
 class ClassicMembership:
-    """See the module."""
+    """A member of a classic group."""
 
     def __init__(
         self, link: GroupLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
@@ -81,10 +81,10 @@ class ClassicMembership:
     def identity(self) -> MemberIdentity:
         return MemberIdentity(self._member_id, self._generation_id, self._settings.group_instance_id)
 
-    # ---- life
+    # ---- lifecycle
 
     async def run(self) -> None:
-        """Rebalance whenever that is due, and be heard of in between."""
+        """Alternate between rebalancing and sending heartbeats."""
         attempt = 0
         while True:
             try:
@@ -92,7 +92,7 @@ class ClassicMembership:
                     await self._revoke(self._assigner.owned)
                 await self._rebalance()
                 attempt = 0
-                await self._stay()
+                await self._heartbeat_loop()
             except RebalanceInProgress:
                 continue
             except FencedInstanceId:
@@ -108,7 +108,7 @@ class ClassicMembership:
 
     async def leave(self) -> None:
         if not self._member_id or self._settings.group_instance_id is not None:
-            return  # a static member comes back
+            return  # a static member keeps its partitions across restarts
         connection = await self._link.connection(GROUP_CHANNEL)
         version = connection.version_for(ApiKey.LEAVE_GROUP)
         request = (
@@ -123,8 +123,8 @@ class ClassicMembership:
         assert isinstance(response, LeaveGroupResponse)
         self._member_id, self._generation_id = "", NO_GENERATION
 
-    async def _stay(self) -> None:
-        """Send heartbeats until the group rebalances, topics change, or the application has gone away."""
+    async def _heartbeat_loop(self) -> None:
+        """Send heartbeats until a rebalance, a topic change or a poll timeout."""
         while True:
             await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
             if self._gate.is_overdue:
@@ -151,7 +151,7 @@ class ClassicMembership:
     # ---- a rebalance
 
     async def _rebalance(self) -> None:
-        """Join, get an assignment, and follow it. Raises `RebalanceInProgress` when that must be done once more."""
+        """Join and apply the assignment. Raises `RebalanceInProgress` if another round is needed."""
         joined = await self._join()
         self._is_leader = joined.leader == self._member_id and not joined.skip_assignment
         assignments: list[SyncGroupRequestAssignment] = []
@@ -169,7 +169,7 @@ class ClassicMembership:
         )
         response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
-        await self._follow(_decode_assignment(response.assignment))
+        await self._apply_assignment(_decode_assignment(response.assignment))
 
     @property
     def _join_timeout_ms(self) -> int:
@@ -227,11 +227,11 @@ class ClassicMembership:
         ]
 
     def _known_counts(self) -> dict[str, int]:
-        """The partitions of the group's topics as the metadata has them now; the leader rejoins when they change."""
+        """Return the current partition counts. The leader rejoins when they change."""
         topics = self._link.cluster.topics
         return {topic: len(topics[topic].partitions) for topic in {*self._counts, *self._topics} if topic in topics}
 
-    async def _follow(self, assigned: Sequence[TopicPartition]) -> None:
+    async def _apply_assignment(self, assigned: Sequence[TopicPartition]) -> None:
         owned = set(self._assigner.owned)
         revoked = sorted(owned - set(assigned))
         if revoked:
@@ -240,7 +240,7 @@ class ClassicMembership:
         async with self._gate:
             await self._assigner.assign(added)
         if revoked and self._is_cooperative:
-            raise RebalanceInProgress("what was given up is free for others now")
+            raise RebalanceInProgress("rejoining so that the revoked partitions can be reassigned")
 
     async def _revoke(self, partitions: Sequence[TopicPartition]) -> None:
         if partitions:
@@ -255,11 +255,13 @@ class ClassicMembership:
 
 
 def _read_member(row: JoinGroupResponseMember) -> GroupMember:
-    """Raises `InconsistentGroupProtocol` for a member that speaks otherwise than its protocol's name says."""
+    """Decode a member's subscription. Raises `InconsistentGroupProtocol` if it is malformed."""
     try:
         subscription = decode_versioned(ConsumerProtocolSubscription, row.metadata)
     except DecodeError as error:
-        raise InconsistentGroupProtocol(f"what member {row.member_id} wants cannot be read: {error}") from error
+        raise InconsistentGroupProtocol(
+            f"the subscription of member {row.member_id} cannot be read: {error}"
+        ) from error
     owned = [TopicPartition(one.topic, number) for one in subscription.owned_partitions for number in one.partitions]
     return GroupMember(subscription.topics, row.group_instance_id, owned, subscription.generation_id)
 
@@ -278,7 +280,7 @@ def _decode_assignment(data: bytes) -> list[TopicPartition]:
     try:
         assigned = decode_versioned(ConsumerProtocolAssignment, data).assigned_partitions
     except DecodeError as error:
-        raise InconsistentGroupProtocol(f"what the group's leader assigns cannot be read: {error}") from error
+        raise InconsistentGroupProtocol(f"the group leader's assignment cannot be read: {error}") from error
     return [TopicPartition(topic.topic, number) for topic in assigned for number in topic.partitions]
 
 

@@ -1,7 +1,7 @@
-"""Membership in a consumer group (KIP-848): one heartbeat that says what is read and is told what to read.
+"""The consumer group protocol (KIP-848): heartbeats report the owned partitions and return the target assignment.
 
-The broker assigns. What it takes away is given up at the gate, reported as no longer owned, and only then given to
-others; meanwhile heartbeats go on, so that an application that takes its time is not taken for gone.
+The coordinator reassigns a partition only after its revocation is reported. Heartbeats continue while a revocation
+waits for the application to poll.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2
 FIRST_INTERVAL_MS: Final = 1_000
-"""Between heartbeats until the broker has said how often it wants them."""
+"""The heartbeat interval until the coordinator sets one."""
 
 
 class ConsumerMembership:
-    """See the module."""
+    """A member of a KIP-848 group."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class ConsumerMembership:
         assigner: Assigner,
         gate: PollGate,
     ) -> None:
-        """`pattern` is in RE2 syntax and matched by the broker; None where there is none."""
+        """`pattern` is an optional RE2 expression, matched by the broker."""
         self._link = link
         self._settings = settings
         self._topics = sorted(set(topics))
@@ -60,39 +60,39 @@ class ConsumerMembership:
         self._epoch = JOIN_EPOCH
         self._interval_ms = FIRST_INTERVAL_MS
         self._target: list[TopicPartition] | None = None
-        self._must_tell_all = True
+        self._needs_full_request = True
         self._reported: list[TopicPartition] | None = None
 
     @property
     def identity(self) -> MemberIdentity:
         return MemberIdentity(self._member_id, self._epoch or -1, self._settings.group_instance_id)
 
-    # ---- life
+    # ---- lifecycle
 
     async def run(self) -> None:
-        """Report, and do what the answers say."""
+        """Send heartbeats and reconcile the assignment."""
         attempt = 0
         while True:
             try:
-                await self._beat()
+                await self._heartbeat()
                 attempt = 0
-                has_followed = await self._follow()
+                has_changed = await self._reconcile()
             except (UnknownMemberId, FencedMemberEpoch):
-                await self._start_anew()
+                await self._rejoin()
                 continue
             except UnreleasedInstanceId:
-                has_followed = False  # its last process has not been missed yet
+                has_changed = False  # the previous instance's session has not expired yet
             except KafkaError as error:
                 attempt += 1
-                self._must_tell_all = True
+                self._needs_full_request = True
                 await self._link.pause_after(error, attempt)
                 continue
-            if not has_followed:
+            if not has_changed:
                 await asyncio.sleep(self._interval_ms / 1000)
                 if self._gate.is_overdue:
                     await self._leave(LEAVE_EPOCH)
                     await self._gate.await_poll()
-                    await self._start_anew()
+                    await self._rejoin()
 
     async def leave(self) -> None:
         await self._leave(LEAVE_EPOCH if self._settings.group_instance_id is None else STATIC_LEAVE_EPOCH)
@@ -109,10 +109,10 @@ class ConsumerMembership:
             await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
             self._epoch = JOIN_EPOCH
 
-    async def _start_anew(self) -> None:
-        """The group has gone on without this member: what it read belongs to others."""
+    async def _rejoin(self) -> None:
+        """Drop all partitions and rejoin after being fenced."""
         self._epoch = JOIN_EPOCH
-        self._must_tell_all = True
+        self._needs_full_request = True
         self._target = None
         if self._assigner.owned:
             async with self._gate:
@@ -120,9 +120,9 @@ class ConsumerMembership:
 
     # ---- heartbeats
 
-    async def _beat(self) -> None:
-        """Send one heartbeat and note the answer. Raises what it is."""
-        is_complete = self._must_tell_all
+    async def _heartbeat(self) -> None:
+        """Send one heartbeat and apply the response, or raise its error."""
+        is_complete = self._needs_full_request
         owned = [] if self._epoch == JOIN_EPOCH else sorted(self._assigner.owned)
         request = ConsumerGroupHeartbeatRequest(
             group_id=self._link.group_id,
@@ -139,29 +139,29 @@ class ConsumerMembership:
         connection = await self._link.connection(GROUP_CHANNEL)
         response = await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
         raise_error(response.error_code, response.error_message)
-        self._must_tell_all = False
+        self._needs_full_request = False
         self._reported = owned
         self._epoch = response.member_epoch
         self._member_id = response.member_id or self._member_id
         self._interval_ms = response.heartbeat_interval_ms or self._interval_ms
         if response.assignment is not None:
-            self._target = await self._named(response.assignment.topic_partitions)
+            self._target = await self._resolve_names(response.assignment.topic_partitions)
 
-    async def _follow(self) -> bool:
-        """Give up and take on what the broker said last; say whether there is something to report at once."""
+    async def _reconcile(self) -> bool:
+        """Apply the target assignment. Return whether there is a change to acknowledge."""
         if self._target is None:
             return False
         target, self._target = self._target, None
         owned = set(self._assigner.owned)
         revoked, added = sorted(owned - set(target)), sorted(set(target) - owned)
         if revoked:
-            await self._while_beating(self._revoke(revoked))
-        if not self._has_changed_its_mind() and (added or not owned):
-            await self._while_beating(self._assign(added))
+            await self._with_heartbeats(self._revoke(revoked))
+        if not self._has_newer_target() and (added or not owned):
+            await self._with_heartbeats(self._assign(added))
         return bool(revoked or added)
 
-    def _has_changed_its_mind(self) -> bool:
-        """Say whether the broker has told another assignment since the one that is being followed."""
+    def _has_newer_target(self) -> bool:
+        """Return whether another assignment arrived during reconciliation."""
         return self._target is not None
 
     async def _revoke(self, partitions: Sequence[TopicPartition]) -> None:
@@ -172,19 +172,19 @@ class ConsumerMembership:
         async with self._gate:
             await self._assigner.assign(partitions)
 
-    async def _while_beating(self, work: Awaitable[None]) -> None:
-        """Do what may wait for the application, with heartbeats meanwhile that say that this member is alive."""
+    async def _with_heartbeats(self, work: Awaitable[None]) -> None:
+        """Keep sending heartbeats while `work` waits for the application."""
         task = asyncio.ensure_future(work)
         try:
             while not task.done():
                 await asyncio.wait([task], timeout=self._interval_ms / 1000)
                 if not task.done():
-                    await self._send_sign_of_life()
+                    await self._send_keepalive()
             await task
         finally:
             task.cancel()
 
-    async def _send_sign_of_life(self) -> None:
+    async def _send_keepalive(self) -> None:
         connection = await self._link.connection(GROUP_CHANNEL)
         request = ConsumerGroupHeartbeatRequest(
             group_id=self._link.group_id,
@@ -195,7 +195,7 @@ class ConsumerMembership:
         response = await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
         raise_error(response.error_code)
         if response.assignment is not None:
-            self._target = await self._named(response.assignment.topic_partitions)
+            self._target = await self._resolve_names(response.assignment.topic_partitions)
 
     # ---- ids and names
 
@@ -210,8 +210,8 @@ class ConsumerMembership:
             if topic in known
         ]
 
-    async def _named(self, topics: Iterable[TopicPartitions]) -> list[TopicPartition]:
-        """Return partitions by name; ids that nobody knows are of topics that are gone, or not known yet."""
+    async def _resolve_names(self, topics: Iterable[TopicPartitions]) -> list[TopicPartition]:
+        """Resolve topic ids to names, skipping deleted and not yet known topics."""
         rows = list(topics)
         cluster = self._link.cluster
         if any(cluster.topic_name(TopicId(row.topic_id)) is None for row in rows):

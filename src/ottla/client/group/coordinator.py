@@ -1,4 +1,4 @@
-"""The broker that coordinates a group: found, asked, and found anew when it is another one now."""
+"""Finds the coordinator of a group or transactional id, and follows it when it moves."""
 
 from __future__ import annotations
 
@@ -27,12 +27,11 @@ GROUP: Final = 0
 BATCHED_KEYS_FROM: Final = 4
 GROUP_CHANNEL: Final = "group"
 LONG_ATTEMPTS: Final = 8
-"""A coordinator that moves or loads is back before so many; then it is worth a line."""
-"""Joins may keep a connection busy for long; commits and offsets take the usual one."""
+"""A coordinator failover normally needs fewer attempts; more are logged."""
 
 
 class GroupLink:
-    """The way to a group's coordinator."""
+    """The route to the coordinator of one key."""
 
     def __init__(self, cluster: Cluster, group_id: str) -> None:
         self.cluster = cluster
@@ -40,14 +39,11 @@ class GroupLink:
         self._node_id: int | None = None
 
     def forget(self) -> None:
-        """Look for the coordinator anew before the next request."""
+        """Rediscover the coordinator before the next request."""
         self._node_id = None
 
     async def connection(self, channel: str = "", deadline: float | None = None) -> Connection:
-        """Return a connection to the coordinator. Raises what keeps it from being found, `KafkaError`s all.
-
-        `deadline` is on the loop's clock; without one that is over when the time for a call is.
-        """
+        """Return a connection to the coordinator, retrying until the loop time `deadline` or the API timeout."""
         if deadline is None:
             deadline = self.cluster.deadline()
         attempt = 0
@@ -83,21 +79,21 @@ class GroupLink:
         return row.node_id
 
     def note(self, error: KafkaError) -> None:
-        """Remember from an answer that the coordinator is another one."""
+        """Forget the coordinator if the error suggests that it has moved."""
         if isinstance(error, NotCoordinator | CoordinatorNotAvailable | NetworkException):
             self.forget()
 
     async def pause_after(self, error: KafkaError, attempt: int, deadline: float | None = None) -> None:
-        """Wait a little before another attempt. Raises `error` where another one would be in vain, or after `deadline`.
+        """Back off before a retry. Raises `error` if it is permanent or `deadline` has passed.
 
-        Without one a membership goes on trying for ever, as Kafka's consumer does, and as that one warns of it.
+        Without a deadline, a group member retries indefinitely and logs warnings, as Kafka's consumer does.
         """
         self.note(error)
-        is_passing = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
-        is_worth_telling = isinstance(error, NetworkException) or (is_passing and attempt >= LONG_ATTEMPTS)
-        if deadline is None and is_worth_telling and attempt.bit_count() == 1:
-            _log.warning("group %s cannot be reached, trying on: %s", self.group_id, error)
-        if not is_passing and reaction_to(error) is Reaction.GIVE_UP:
+        is_transient = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
+        should_warn = isinstance(error, NetworkException) or (is_transient and attempt >= LONG_ATTEMPTS)
+        if deadline is None and should_warn and attempt.bit_count() == 1:
+            _log.warning("group %s cannot be reached, retrying: %s", self.group_id, error)
+        if not is_transient and reaction_to(error) is Reaction.GIVE_UP:
             raise error
         if deadline is not None:
             await self.cluster.pause(attempt, deadline, error)

@@ -1,8 +1,8 @@
-"""What members of both group protocols share: settings, callbacks, and the gate at which the application lets go.
+"""Settings, listener and poll synchronization shared by both group protocols.
 
-A rebalance takes partitions away only where the application asks for its next record, because by then it has done what
-it does with those that it got before: no record is worked on here while another member reads its partition, and what
-is committed then was processed. An application that does not ask for `max_poll_interval_ms` has left the group.
+Partitions are revoked only while the application polls, when it has finished with the earlier records. So no two
+members process a partition at once, and commits cover only processed records. An application that does not poll for
+`max_poll_interval_ms` leaves the group.
 """
 
 from __future__ import annotations
@@ -22,21 +22,32 @@ CONSUMER: Final = "consumer"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSettings:
-    """How a consumer is in a group. Names and defaults are those of Kafka's consumer. Raises `ValueError`."""
+    """Group settings, with the names and defaults of Kafka's consumer.
+
+    Attributes:
+        group_id: The group's name.
+        group_protocol: "classic" or "consumer" (KIP-848).
+        group_instance_id: Makes the member static, so that it keeps its partitions across restarts (KIP-345).
+        session_timeout_ms: The member is removed after this long without a heartbeat. Classic only.
+        heartbeat_interval_ms: The time between heartbeats. Classic only.
+        assignors: "range", "roundrobin" or "cooperative-sticky", in order of preference. Rebalancing is cooperative
+            only if all listed assignors are. Classic only.
+        group_remote_assignor: "uniform", "range" or None for the broker's default. Consumer protocol only.
+        max_poll_interval_ms: The member leaves after this long without a poll.
+        enable_auto_commit: Commit positions periodically, before a revocation and on close.
+        auto_commit_interval_ms: The time between automatic commits.
+
+    Raises:
+        ValueError: A setting is invalid.
+    """
 
     group_id: str
     group_protocol: str = CLASSIC
-    """`classic` (JoinGroup, SyncGroup) or `consumer` (KIP-848)."""
     group_instance_id: str | None = None
-    """A name that outlives restarts of this process: it comes back to the partitions that it had (KIP-345)."""
     session_timeout_ms: int = 45_000
-    """Classic only, like the next two; in the new protocol the broker decides."""
     heartbeat_interval_ms: int = 3_000
     assignors: Sequence[str] = ("range", "cooperative-sticky")
-    """`range`, `roundrobin`, `cooperative-sticky`; the first that all members have is used. Members keep their
-    partitions while they rejoin only where all of these are cooperative."""
     group_remote_assignor: str | None = None
-    """The broker's assignor (`uniform`, `range`) for groups of the new protocol; None leaves it to the broker."""
     max_poll_interval_ms: int = 300_000
     enable_auto_commit: bool = True
     auto_commit_interval_ms: int = 5_000
@@ -46,50 +57,66 @@ class GroupSettings:
             raise ValueError(f"group_protocol {self.group_protocol!r} is neither {CLASSIC} nor {CONSUMER}")
         unknown = [name for name in self.assignors if name not in ASSIGNORS]
         if unknown or not self.assignors:
-            raise ValueError(f"assignors are some of {', '.join(ASSIGNORS)}, not {', '.join(unknown) or 'none'}")
+            raise ValueError(f"assignors must be among {', '.join(ASSIGNORS)}, not {', '.join(unknown) or 'none'}")
         if self.heartbeat_interval_ms >= self.session_timeout_ms:
             raise ValueError("heartbeat_interval_ms must be below session_timeout_ms")
 
 
 class RebalanceListener:
-    """Override what you need. Called while no record is handed out."""
+    """Callbacks for assignment changes. Override them with `async def` or plain methods.
+
+    No records are returned while a callback runs. It may commit, seek and pause, but not poll or change the
+    subscription. If it raises, the rebalance completes and the next poll raises the exception.
+    """
 
     async def on_revoked(self, partitions: Sequence[TopicPartition]) -> None:
-        """These are about to go to others; positions are still this consumer's to commit."""
+        """Called before partitions are given up, while their offsets can still be committed.
+
+        Args:
+            partitions: The partitions being revoked.
+        """
 
     async def on_assigned(self, partitions: Sequence[TopicPartition]) -> None:
-        """These are read from now on; `seek` works."""
+        """Called before new partitions are read, so `seek` can set their start.
+
+        Args:
+            partitions: The added partitions.
+        """
 
     async def on_lost(self, partitions: Sequence[TopicPartition]) -> None:
-        """These belong to others already: the group did without this consumer. Nothing can be committed."""
+        """Called after the group has removed this member. Offsets can no longer be committed.
+
+        Args:
+            partitions: The lost partitions.
+        """
 
 
 class Assigner(Protocol):
-    """What a membership does to its consumer. Each call comes while the application waits at the gate."""
+    """The consumer as a membership sees it. Methods are called while the `PollGate` is held."""
 
     @property
     def owned(self) -> Sequence[TopicPartition]:
-        """The partitions that are read."""
+        """The assigned partitions."""
 
     async def revoke(self, partitions: Sequence[TopicPartition]) -> None:
-        """Commit their positions, if that is the consumer's habit, and read them no more."""
+        """Auto-commit and stop reading these partitions."""
 
     async def lose(self) -> None:
-        """Read nothing more; there is nothing to commit to."""
+        """Drop all partitions without committing."""
 
     async def assign(self, partitions: Sequence[TopicPartition]) -> None:
-        """Read these too, from where the group has got."""
+        """Add partitions, starting at their committed offsets."""
 
 
 class PollGate:
-    """Where application and membership meet: the application passes it whenever it asks for records."""
+    """Synchronizes rebalances with the application, which passes the gate on every poll."""
 
     def __init__(self, wake: Callable[[], None], max_poll_interval_ms: int) -> None:
-        """`wake` makes an application that waits for records come by."""
+        """`wake` makes pending polls pass the gate."""
         self.polls = 0
-        """How often the application has asked for records; raised by it."""
+        """The number of polls so far."""
         self.is_waiting = False
-        """True while the application waits for records: then it is never overdue."""
+        """The number of polls that are waiting for records."""
         self._wake = wake
         self._max_poll_seconds = max_poll_interval_ms / 1000
         self._arrival: asyncio.Future[None] | None = None
@@ -99,19 +126,19 @@ class PollGate:
 
     @property
     def is_wanted(self) -> bool:
-        """True while the application is to come by before it gets another record."""
+        """Whether a poll must call `pass_by` before returning records."""
         return self._passage is not None or self._arrival is not None
 
     @property
     def is_overdue(self) -> bool:
-        """True when the application has not asked for records for too long. Ask regularly."""
+        """Whether `max_poll_interval_ms` has passed without a poll. Must be checked regularly."""
         now = asyncio.get_running_loop().time()
         if self.is_waiting or self.polls != self._seen_polls:
             self._seen_polls, self._seen_at = self.polls, now
         return now - self._seen_at > self._max_poll_seconds
 
     async def pass_by(self) -> None:
-        """Let happen what waits for the application (called by it)."""
+        """Let a pending assignment change run, and wait for it."""
         while self.is_wanted:
             if self._arrival is not None and not self._arrival.done():
                 self._arrival.set_result(None)
@@ -120,7 +147,7 @@ class PollGate:
             await asyncio.shield(self._passage)
 
     async def await_poll(self) -> None:
-        """Wait until the application asks for records, however long that takes."""
+        """Wait for the next poll."""
         self._arrival = asyncio.get_running_loop().create_future()
         self._wake()
         try:
@@ -129,7 +156,7 @@ class PollGate:
             self._arrival = None
 
     async def __aenter__(self) -> None:
-        """Wait for the application to come by, and hold it; one that works for too long is not waited for."""
+        """Wait up to `max_poll_interval_ms` for a poll, and block polls until exit."""
         loop = asyncio.get_running_loop()
         self._passage = loop.create_future()
         try:
@@ -151,14 +178,14 @@ class PollGate:
 
 
 class Membership(Protocol):
-    """One way to be in a group."""
+    """A group protocol implementation."""
 
     @property
     def identity(self) -> MemberIdentity:
-        """Who this member is now, for commits."""
+        """The current member id and epoch."""
 
     async def run(self) -> None:
-        """Join, and stay until cancelled. Raises what ends the membership for good."""
+        """Stay in the group until cancelled. Raises fatal errors."""
 
     async def leave(self) -> None:
-        """Say good-bye; errors are not worth a word."""
+        """Leave the group, ignoring the response's error code."""

@@ -1,4 +1,4 @@
-"""Committed offsets of a group: commit, look up, forget. Requests and their answers, for members and for tools."""
+"""OffsetCommit and OffsetFetch, shared by the consumer and the admin client."""
 
 from __future__ import annotations
 
@@ -32,7 +32,13 @@ TOPIC_IDS_FROM: Final = 10
 
 
 class OffsetAndMetadata(NamedTuple):
-    """A committed position, with the leader epoch of the record before it and a note of whoever committed it."""
+    """A committed position.
+
+    Attributes:
+        offset: The next offset to read.
+        leader_epoch: The leader epoch of the preceding record, or -1.
+        metadata: Application text stored with the offset.
+    """
 
     offset: int
     leader_epoch: int = -1
@@ -41,7 +47,7 @@ class OffsetAndMetadata(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MemberIdentity:
-    """Who commits. The defaults are nobody: an administrator, or a consumer that assigns itself."""
+    """The member that commits. The defaults identify a non-member, such as an admin client."""
 
     member_id: str = ""
     epoch: int = -1
@@ -49,24 +55,24 @@ class MemberIdentity:
     instance_id: str | None = None
 
 
-NOBODY: Final = MemberIdentity()
+NON_MEMBER: Final = MemberIdentity()
 CommitResults = dict[TopicPartition, "KafkaError | None"]
 
 
 async def commit_offsets(
-    link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NOBODY
+    link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NON_MEMBER
 ) -> CommitResults:
-    """Commit; returns for each partition why it failed, or None. Raises what kept all of it from being answered."""
+    """Commit offsets and return each partition's error or None. Raises errors of the whole request."""
     if not offsets:
         return {}
     deadline = link.cluster.deadline()
     attempt = 0
     while True:
         try:
-            answers = await _commit_once(link, offsets, identity, deadline)
-            failed = next((answer for answer in answers.values() if answer is not None and answer.retriable), None)
+            results = await _commit_once(link, offsets, identity, deadline)
+            failed = next((result for result in results.values() if result is not None and result.retriable), None)
             if failed is None or isinstance(failed, UnknownTopicOrPartition):
-                return answers
+                return results
             error: KafkaError = failed
         except KafkaError as raised:
             error = raised
@@ -113,13 +119,13 @@ async def _commit_once(
 async def fetch_committed(
     link: GroupLink,
     partitions: Iterable[TopicPartition] | None,
-    identity: MemberIdentity = NOBODY,
+    identity: MemberIdentity = NON_MEMBER,
     *,
     require_stable: bool = True,
 ) -> dict[TopicPartition, OffsetAndMetadata]:
-    """Return what a group has committed for these partitions, for all that it has where None; the others are left out.
+    """Return the committed offsets of these partitions (all if None), omitting partitions without one.
 
-    Raises what the group or a partition is refused with.
+    `require_stable` waits for pending transactional commits (KIP-447). Raises group and partition errors.
     """
     wanted = None if partitions is None else list(partitions)
     deadline = link.cluster.deadline()
@@ -200,7 +206,7 @@ def _take(
 
 
 async def _topic_ids(cluster: Cluster, names: Iterable[str], version: int) -> dict[str, TopicId]:
-    """Return the ids of those topics that have one; none where the version names topics."""
+    """Return the known topic ids, or none if this version uses names."""
     if version < TOPIC_IDS_FROM:
         return {}
     missing = [name for name in names if name not in cluster.topics]
@@ -212,5 +218,5 @@ async def _topic_ids(cluster: Cluster, names: Iterable[str], version: int) -> di
 
 
 def _usable(version: int, ids: Mapping[str, TopicId], names: Iterable[str]) -> int:
-    """Return the version to speak: the last one that names topics, where one of them has no id."""
+    """Fall back to a version with topic names if a topic has no id."""
     return version if all(name in ids for name in names) else min(version, TOPIC_IDS_FROM - 1)

@@ -1,9 +1,7 @@
-"""Batches per partition on their way out: records in, batches that are due out, within a bound of memory.
+"""Collects records into per-partition batches within a memory limit.
 
-A record is packed into its partition's open batch at once. A batch is due when it is full, has lingered, or somebody
-flushes; until it is taken it goes on filling. Memory is reserved per batch, `batch_size` at a time, and given back when
-the batch is settled. Which due batch goes out when is decided by `sender`, what becomes of a failed one by
-`batch_completion`.
+A batch is due when it is full, has lingered or is flushed, and accepts records until the sender takes it. Each batch
+reserves at least `batch_size` bytes until it completes.
 """
 
 from __future__ import annotations
@@ -13,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, Written, most_bytes
+from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, Written, max_record_bytes
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
@@ -25,7 +23,7 @@ NOTHING_WRITTEN: Final = Written()
 
 
 class AccumulatorSettings(NamedTuple):
-    """How batches form; units are bytes and milliseconds."""
+    """Batching settings, in bytes and milliseconds."""
 
     batch_size: int
     linger_ms: float
@@ -37,10 +35,7 @@ class AccumulatorSettings(NamedTuple):
 
 
 class Accumulator:
-    """All open and waiting batches of a producer.
-
-    `on_due` is called when a partition has something to send that had nothing before.
-    """
+    """All incomplete batches of a producer. Calls `on_due` when a partition has a batch to send."""
 
     def __init__(self, settings: AccumulatorSettings, on_due: Callable[[], None]) -> None:
         self._settings = settings
@@ -64,7 +59,7 @@ class Accumulator:
 
     @property
     def earliest_deadline(self) -> float | None:
-        """When the oldest batch has to be settled, on the loop's clock."""
+        """The delivery deadline of the oldest batch, in loop time."""
         return next(iter(self._unsettled)).deadline if self._unsettled else None
 
     @property
@@ -72,18 +67,15 @@ class Accumulator:
         return self._free_bytes
 
     def refuse(self, error: KafkaError) -> None:
-        """Take no more batches: raise this instead, also to those who wait for room."""
+        """Make all further appends raise `error`, including those blocked on memory."""
         self._refusal = error
         self._wake_blocked()
 
     def append(
         self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
     ) -> Delivery | None:
-        """Pack a record; None when a new batch is needed and there is no memory for one.
-
-        Raises `MessageTooLarge` for a record that no request could carry.
-        """
-        size_bytes = most_bytes(key, value, headers)
+        """Append a record, or return None if the buffer is full. Raises `MessageTooLarge`."""
+        size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
         if batch is None or batch.size_bytes + size_bytes > self._settings.batch_size:
             batch = self._next_batch(queue, size_bytes)
@@ -108,7 +100,7 @@ class Accumulator:
             self.mark_due(queue)
         reserved_bytes = max(settings.batch_size, HEADER_BYTES + record_bytes)
         if reserved_bytes > self._free_bytes and self._free_bytes < settings.buffer_memory:
-            self.flush()  # what is open gives its memory back sooner
+            self.flush()  # sending the open batches frees their memory sooner
             return None
         self._free_bytes -= reserved_bytes
         now = asyncio.get_running_loop().time()
@@ -119,8 +111,8 @@ class Accumulator:
         self._linger(now, batch)
         return batch
 
-    async def room(self) -> None:
-        """Wait until some batch was settled."""
+    async def wait_for_memory(self) -> None:
+        """Wait until a batch releases its memory."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._blocked.append(waiter)
         try:
@@ -138,7 +130,7 @@ class Accumulator:
                 self.mark_due(queue)
 
     def replace(self, batch: ProducerBatch) -> Sequence[ProducerBatch]:
-        """Share a batch that is too large out to two, which are as old as it was, and return them."""
+        """Replace an oversized batch with two halves that keep its deadline."""
         parts = batch.split(self._settings.codec, self._settings.level)
         batch.reserved_bytes = 0
         older = list(self._unsettled)
@@ -152,9 +144,9 @@ class Accumulator:
         result: int | KafkaError,
         record_errors: Mapping[int, KafkaError] | None = None,
     ) -> None:
-        """End a batch with its base offset or an error, and give its memory back.
+        """Complete a batch with its base offset or an error, and release its memory.
 
-        `record_errors` are those of single records by their place in the batch; the others have `result`.
+        `record_errors` overrides `result` for individual records.
         """
         batch.record_errors = record_errors
         self._unsettled.pop(batch, None)
@@ -163,7 +155,7 @@ class Accumulator:
         if isinstance(result, KafkaError):
             self.failed_count += batch.count
             batch.done.set_exception(result)
-            batch.done.exception()  # it reaches whoever awaits the record, or the next flush
+            batch.done.exception()  # mark it as retrieved; `Delivery` or `flush` reports it
         else:
             self.delivered_count += batch.count
             partition = batch.queue.partition
@@ -178,7 +170,7 @@ class Accumulator:
                 waiter.set_result(None)
 
     def mark_due(self, queue: PartitionQueue) -> None:
-        """The partition has something to send."""
+        """Notify the sender that the partition has a batch to send."""
         self.due[queue] = None
         self._on_due()
 

@@ -1,9 +1,7 @@
-"""A batch on its way: its records' deliveries, its bytes, its place in the partition's queue.
+"""Producer batches, their per-partition queues, and the `Delivery` handle of each record.
 
-What stays per record is a `Delivery`, two words that point to the batch. A batch may be shared out to two smaller ones
-(`split`); the deliveries find their way. When a batch fails for the sake of single records, each delivery raises what
-became of its own (KIP-467). Which batch is due is decided by `accumulator`, what becomes of a
-failed one by `batch_completion`.
+A `Delivery` only points into its batch, so records need no future of their own. It follows the record when a batch is
+split, and raises the record's own error if the broker names one (KIP-467).
 """
 
 from __future__ import annotations
@@ -24,17 +22,17 @@ from ottla.records.crc32c import crc32c
 from ottla.records.record import Headers, Record, add_sequence
 
 RECORD_OVERHEAD_BYTES: Final = 21
-"""What a record needs at most besides key, value and headers (Kafka's own bound)."""
+"""Kafka's upper bound on a record's size, excluding key, value and headers."""
 
 HEADER_OVERHEAD_BYTES: Final = 10
-"""What a record's header needs at most besides its key and value."""
+"""The upper bound on a header's size, excluding key and value."""
 
 _PRODUCER: Final = Struct(">qhi")
 _CRC: Final = Struct(">I")
 
 
 class RecordMetadata(NamedTuple):
-    """Where a record went. `offset` is -1 when the broker did not say (acks=0, or known as a duplicate)."""
+    """The location of a written record. `offset` is -1 with acks=0 or if the broker only reported a duplicate."""
 
     topic: str
     partition: int
@@ -43,16 +41,16 @@ class RecordMetadata(NamedTuple):
 
 
 class Written(NamedTuple):
-    """What a producer has written to a partition; the offsets are None where the broker did not say them (acks=0)."""
+    """Totals of the records delivered to a partition. The offsets are None with acks=0."""
 
     records: int = 0
     size_bytes: int = 0
-    """Of the batches as they were sent."""
+    """The size of the batches as sent."""
     first_offset: int | None = None
     last_offset: int | None = None
 
     def and_batch(self, batch: ProducerBatch, base_offset: int) -> Written:
-        """Return this with a batch more."""
+        """Return the totals including `batch`, written at `base_offset`."""
         records = self.records + batch.count
         size_bytes = self.size_bytes + (0 if batch.data is None else len(batch.data))
         if base_offset < 0:
@@ -64,7 +62,7 @@ class Written(NamedTuple):
 
 
 class Delivery:
-    """One record on its way. Await it for its `RecordMetadata`; it raises what kept the record from being written."""
+    """The pending result of `Producer.send`. Awaiting it returns `RecordMetadata` or raises the record's error."""
 
     __slots__ = ("_batch", "_index", "_timestamp_ms")
 
@@ -77,7 +75,7 @@ class Delivery:
         while not (batch := self._find()[0]).done.done():
             batch.is_watched = True
             with suppress(KafkaError):  # the record may have an error of its own
-                yield from asyncio.shield(batch.done).__await__()  # one who stops waiting does not stop the batch
+                yield from asyncio.shield(batch.done).__await__()  # cancelling a waiter must not cancel the batch
         return self.result()
 
     @property
@@ -85,7 +83,15 @@ class Delivery:
         return self._find()[0].done.done()
 
     def result(self) -> RecordMetadata:
-        """Return where the record went, or raise why it did not. Raises `InvalidStateError` before `is_done`."""
+        """Get the result without waiting.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The delivery failed.
+            asyncio.InvalidStateError: The delivery is not done yet.
+        """
         batch, index = self._find()
         batch.is_watched = True
         if batch.record_errors is not None and index in batch.record_errors:
@@ -97,10 +103,12 @@ class Delivery:
         return RecordMetadata(topic, partition, offset, self._timestamp_ms if append_time_ms < 0 else append_time_ms)
 
     def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
-        """Have the event loop call this with the delivery soon after it is done, as a future's callbacks are.
+        """Register a callback, which is much cheaper than a task that awaits the delivery.
 
-        For those who are told of many records: it costs a fraction of a task that awaits one. An error that only a
-        callback has seen is raised by the next flush as well.
+        `flush` still raises an error that only a callback has seen.
+
+        Args:
+            callback: Called on the event loop with this delivery. Its exceptions go to the loop's exception handler.
         """
         batch = self._find()[0]
 
@@ -113,7 +121,7 @@ class Delivery:
         batch.done.add_done_callback(batch_is_done)
 
     def _find(self) -> tuple[ProducerBatch, int]:
-        """Return the batch that the record is in now, and its place there."""
+        """Return the record's current batch and index, following splits."""
         batch, index = self._batch, self._index
         while batch.parts:
             first, second = batch.parts
@@ -122,10 +130,9 @@ class Delivery:
 
 
 class ProducerBatch:
-    """A batch from its first record to its settlement, or until it is shared out to `parts`.
+    """A batch from its first record until it completes or is split into `parts`.
 
-    `done` gives its base offset, -1 where the `parts` have theirs. `rank` orders the batches of a partition by their
-    first sending.
+    `done` yields the base offset, or -1 after a split. `rank` orders a partition's batches by their first send.
     """
 
     __slots__ = (
@@ -164,7 +171,7 @@ class ProducerBatch:
         self.record_errors: Mapping[int, KafkaError] | None = None
 
     def seal(self, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
-        """Return the batch's bytes under this producer identity; packs them the first time."""
+        """Return the encoded batch with this producer id, epoch and sequence."""
         self.base_sequence = base_sequence
         if self.data is None:
             builder = self.builder
@@ -179,18 +186,15 @@ class ProducerBatch:
         return self.data
 
     def split(self, codec: Codec, level: int | None) -> tuple[ProducerBatch, ProducerBatch]:
-        """Share the records of a sealed batch out to two of about half its size, which take over sequence and memory.
-
-        Needs two records or more.
-        """
+        """Split a sealed batch of two or more records into halves that inherit its sequences and memory."""
         assert self.data is not None
         whole = RecordBatch(self.data)
         records = whole.decode()
-        half_bytes = sum(most_bytes(record.key, record.value, record.headers) for record in records) // 2
+        half_bytes = sum(max_record_bytes(record.key, record.value, record.headers) for record in records) // 2
         cut, size_bytes = 0, 0
         while cut < len(records) - 1 and (cut == 0 or size_bytes < half_bytes):
             record = records[cut]
-            size_bytes += most_bytes(record.key, record.value, record.headers)
+            size_bytes += max_record_bytes(record.key, record.value, record.headers)
             cut += 1
         first = self._part(records[:cut], self.reserved_bytes // 2, codec, level)
         second = self._part(records[cut:], self.reserved_bytes - first.reserved_bytes, codec, level)
@@ -207,14 +211,14 @@ class ProducerBatch:
         part = ProducerBatch(self.queue, builder, reserved_bytes, self.deadline)
         for record in records:
             builder.append(record.timestamp, record.key, record.value, record.headers)
-            part.size_bytes += most_bytes(record.key, record.value, record.headers)
+            part.size_bytes += max_record_bytes(record.key, record.value, record.headers)
         part.count = len(records)
         part.is_watched = self.is_watched
         return part
 
 
 def restamped(data: bytes, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
-    """Return a copy of a batch that belongs to another producer identity."""
+    """Return a copy of a batch with another producer id, epoch and sequence."""
     copy = bytearray(data)
     _PRODUCER.pack_into(copy, PRODUCER_ID_AT, producer_id, producer_epoch, base_sequence)
     _CRC.pack_into(copy, CRC_AT, crc32c(memoryview(copy)[ATTRIBUTES_AT:]))
@@ -222,18 +226,18 @@ def restamped(data: bytes, producer_id: int, producer_epoch: int, base_sequence:
 
 
 class PartitionQueue:
-    """The batches of one partition, in order: `waiting` are full, `open` takes records, `in_flight` were sent.
+    """The batches of one partition: `open` accepts records, `waiting` are full, `in_flight` were sent.
 
-    After a failure nothing more is sent until the broker has answered for all that is in flight (`is_draining`); then
-    what failed goes out again in its old order, which keeps sequences without a gap.
+    After a failure, sending stops until all in-flight batches return (`is_draining`). Failed batches are then resent in
+    their original order, so sequences have no gap.
     """
 
     __slots__ = (
         "failed",
+        "has_sequence_gap",
         "in_flight",
         "is_draining",
         "is_due",
-        "is_spoilt",
         "next_sequence",
         "open",
         "partition",
@@ -253,8 +257,8 @@ class PartitionQueue:
         self.is_due = False
         """The open batch has lingered long enough, or is being flushed."""
         self.is_draining = False
-        self.is_spoilt = False
-        """A batch was given up, so that the sequence has a gap and needs a new producer epoch."""
+        self.has_sequence_gap = False
+        """A batch failed permanently, so the partition needs a new producer epoch."""
         self.retry_at = 0.0
         self.producer_id = NO_PRODUCER_ID
         self.producer_epoch = NO_PRODUCER_EPOCH
@@ -282,21 +286,21 @@ class PartitionQueue:
 
     @property
     def next_size_bytes(self) -> int:
-        """How large the next batch is as it stands now, 0 without one."""
+        """The current size of the next batch, or 0."""
         batch = self.waiting[0] if self.waiting else self.open
         return 0 if batch is None else batch.size_bytes
 
     def has_sent_before(self, batch: ProducerBatch) -> bool:
-        """True when a batch that was first sent before this one is not settled yet."""
+        """Return whether an earlier batch is still incomplete."""
         return any(other.rank < batch.rank for other in (*self.in_flight, *self.failed))
 
-    def line_up_failed(self) -> None:
-        """Let what failed wait for its next attempt, before everything else and in its old order."""
+    def requeue_failed(self) -> None:
+        """Move failed batches to the front of the queue, in their original order."""
         self.waiting.extendleft(sorted(self.failed, key=lambda batch: batch.rank, reverse=True))
         self.failed.clear()
 
     def remove(self, batch: ProducerBatch) -> None:
-        """Take a batch out of wherever it waits."""
+        """Remove a batch that is not in flight."""
         if self.open is batch:
             self.open = None
             self.is_due = False
@@ -306,15 +310,15 @@ class PartitionQueue:
             self.failed.remove(batch)
 
     def close_open(self) -> None:
-        """No more records for the open batch."""
+        """Move the open batch to the waiting queue."""
         if self.open is not None:
             self.waiting.append(self.open)
             self.open = None
             self.is_due = False
 
 
-def most_bytes(key: bytes | None, value: bytes | None, headers: Headers) -> int:
-    """Return what a record takes at most in a batch, before compression."""
+def max_record_bytes(key: bytes | None, value: bytes | None, headers: Headers) -> int:
+    """Return an upper bound on a record's uncompressed size."""
     size_bytes = RECORD_OVERHEAD_BYTES
     if key is not None:
         size_bytes += len(key)

@@ -1,11 +1,7 @@
-"""What becomes of a batch that was sent, or that waited too long: written, sent again, shared out to two, or given up.
+"""Decides whether a batch succeeds, is retried, is split or fails, as Kafka's `Sender.completeBatch` does.
 
-Decides as Kafka's producer does (`Sender.completeBatch`, `canRetry`, `failBatch`). Batches of one partition that fail
-are lined up for their next attempt only when nothing of it is in flight any more, in their old order and with sequence
-numbers that fit; after one that had to be given up, and when the broker has another idea of the sequence, the partition
-goes on under a new producer epoch (KIP-360). Which batch goes out when is decided by `sender`.
-
-What producers hear when a batch is refused for the sake of some of its records (KIP-467).
+Failed batches are requeued in order once their partition has nothing in flight. After a sequence gap, an idempotent
+producer continues with a new epoch (KIP-360), while a transactional producer must abort.
 """
 
 from __future__ import annotations
@@ -25,14 +21,11 @@ from ottla.model import NO_SEQUENCE
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage
 
 MAX_FENCED_ATTEMPTS: Final = 3
-"""So often a batch is tried under another producer epoch when the broker calls its epoch outdated."""
+"""How often a batch is retried with a new epoch after INVALID_PRODUCER_EPOCH."""
 
 
 class BatchCompletion:
-    """Ends or lines up again the batches of one producer.
-
-    `refresh` has the metadata renewed; `on_unseen` gets the error of a batch of which nobody awaits a record.
-    """
+    """Completes or requeues batches. Calls `refresh` for new metadata and `on_failure` for each failed batch."""
 
     def __init__(
         self,
@@ -52,9 +45,9 @@ class BatchCompletion:
     # ---- batches that were in flight
 
     def succeed(self, batch: ProducerBatch, base_offset: int) -> None:
-        """The batch is written; `base_offset` is -1 where the broker did not say where."""
+        """Complete a written batch. `base_offset` is -1 if unknown."""
         batch.queue.in_flight.remove(batch)
-        if not batch.done.done():  # it may have been given up while the answer was under way
+        if not batch.done.done():  # it may have expired in flight
             self._settle(batch, base_offset)
         self._maybe_drained(batch.queue)
 
@@ -66,7 +59,7 @@ class BatchCompletion:
         record_errors: Mapping[int, KafkaError] | None = None,
         has_moved: bool = False,
     ) -> None:
-        """Have a batch sent again, or give it up. `has_moved`: the new leader is known, so that there is no pause."""
+        """Retry or fail a batch. `has_moved` skips the backoff, because the new leader is known."""
         queue = batch.queue
         queue.in_flight.remove(batch)
         queue.is_draining = True
@@ -75,53 +68,53 @@ class BatchCompletion:
         if reaction_to(error) is Reaction.REFRESH and not has_moved:
             self._refresh()
         if batch.done.done():
-            queue.is_spoilt = queue.is_spoilt or batch.base_sequence != NO_SEQUENCE
-        elif self._is_worth_another_attempt(batch, error) and now < batch.deadline:
+            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+        elif self._can_retry(batch, error) and now < batch.deadline:
             delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
             queue.retry_at = max(queue.retry_at, now + delay)
             queue.failed.append(batch)
         else:
-            queue.is_spoilt = queue.is_spoilt or batch.base_sequence != NO_SEQUENCE
+            queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
             self._settle(batch, about_partition(queue.partition, error), record_errors)
         self._maybe_drained(queue)
 
     def split(self, batch: ProducerBatch) -> None:
-        """Send a batch that is too large for the broker as two, with the sequence numbers that it had."""
+        """Resend an oversized batch as two, keeping its sequence numbers."""
         queue = batch.queue
         queue.in_flight.remove(batch)
         queue.is_draining = True
         queue.failed += self._accumulator.replace(batch)
         self._maybe_drained(queue)
 
-    def _is_worth_another_attempt(self, batch: ProducerBatch, error: KafkaError) -> bool:
-        """Decide as Kafka's producer does; notes when the broker's idea of the sequence is another one than ours."""
+    def _can_retry(self, batch: ProducerBatch, error: KafkaError) -> bool:
+        """Return whether to retry, and record a sequence mismatch with the broker."""
         queue = batch.queue
         if isinstance(error, OutOfOrderSequenceNumber) and batch.base_sequence != NO_SEQUENCE:
-            if not queue.has_sent_before(batch):  # else it is only that one which is missing
-                queue.is_spoilt = True
+            if not queue.has_sent_before(batch):  # otherwise the earlier batch explains the gap
+                queue.has_sequence_gap = True
             return True
         if isinstance(error, UnknownProducerId | InvalidProducerEpoch):
-            queue.is_spoilt = True
+            queue.has_sequence_gap = True
             return isinstance(error, UnknownProducerId) or batch.attempts <= MAX_FENCED_ATTEMPTS
         return reaction_to(error) is not Reaction.GIVE_UP
 
     def _maybe_drained(self, queue: PartitionQueue) -> None:
-        """With nothing in flight any more, line up what failed, in its old order and with sequences that fit."""
+        """Requeue the failed batches once nothing is in flight."""
         if not queue.is_draining or queue.in_flight:
             return
         queue.is_draining = False
-        queue.line_up_failed()
-        if queue.is_spoilt:
+        queue.requeue_failed()
+        if queue.has_sequence_gap:
             self._sequencing.renew_epoch(queue)
         if queue.has_due:
             self._accumulator.mark_due(queue)
 
-    # ---- batches wherever they are
+    # ---- batches in any state
 
     def expire(self) -> None:
-        """Give up batches that waited longer than delivery.timeout.ms.
+        """Fail batches older than delivery.timeout.ms.
 
-        Those in flight keep their place until the broker has answered, so that the sequence goes on as it must.
+        In-flight batches stay tracked until their response, which shows whether the sequence has a gap.
         """
         now = asyncio.get_running_loop().time()
         for batch in self._accumulator.unsettled:
@@ -130,20 +123,20 @@ class BatchCompletion:
             queue = batch.queue
             if batch not in queue.in_flight:
                 queue.remove(batch)
-                queue.is_spoilt = queue.is_spoilt or batch.base_sequence != NO_SEQUENCE
-                if queue.is_spoilt and not queue.in_flight:
+                queue.has_sequence_gap = queue.has_sequence_gap or batch.base_sequence != NO_SEQUENCE
+                if queue.has_sequence_gap and not queue.in_flight:
                     self._sequencing.renew_epoch(queue)
             self._settle(batch, DeliveryExpired(f"{queue.partition}: not delivered within delivery.timeout.ms"))
 
     def give_up_all(self, error: KafkaError) -> None:
-        """End the producer: no batch can be sent any more, and none is taken."""
+        """Fail all batches and reject new records."""
         self._accumulator.refuse(error)
         for batch in self._accumulator.unsettled:
             self._settle(batch, error)
         self._accumulator.due.clear()
 
     def close(self) -> None:
-        """What is not settled fails."""
+        """Fail all incomplete batches."""
         for batch in self._accumulator.unsettled:
             self._settle(batch, DeliveryExpired(f"{batch.queue.partition}: the producer was closed before delivery"))
 
@@ -161,17 +154,16 @@ class BatchCompletion:
 def errors_of_records(
     batch: ProducerBatch, error: KafkaError, rows: Sequence[BatchIndexAndErrorMessage]
 ) -> dict[int, KafkaError]:
-    """Return the errors of single records by their place in the batch.
+    """Return per-record errors by index in the batch (KIP-467).
 
-    The answer has one code for all of them: it is told as such when it can only be about one record; else each is
-    INVALID_RECORD with its text (as Kafka's producer does).
+    As in Kafka, the response's code applies if one record failed; several records each get INVALID_RECORD.
     """
     kind = type(error) if len(rows) == 1 else InvalidRecord
     return {row.batch_index: kind(f"{batch.queue.partition}: {row.batch_index_error_message or error}") for row in rows}
 
 
 def refused_with(batch: ProducerBatch, refused: Mapping[int, KafkaError]) -> KafkaError:
-    """Return what the other records of the batch hear."""
+    """Return the error for the valid records of a rejected batch."""
     return RefusedWithBatch(
-        f"the record is well, but {len(refused)} of the {batch.count} in its batch are not, so that none was written"
+        f"not written because {len(refused)} of the {batch.count} records in its batch were rejected; send it again"
     )

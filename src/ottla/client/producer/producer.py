@@ -1,13 +1,11 @@
-"""`Producer`: batches records and sends them to their partitions, once and in order.
+"""The producer's public interface.
 
     async with Producer("localhost:9092") as producer:
         delivery = await producer.send("orders", b"value", key=b"key")
         print((await delivery).offset)
 
-`send` waits only for room in memory and, where batches are ready to go, for a turn of the event loop. The `Delivery`
-it returns is awaited for the record's place, or not at all: then `flush` (and leaving the `async with`) raises the
-first error that nobody awaited. Defaults are those of Kafka's producer since 4.0 (idempotent, acks=all, linger of
-5 ms), except that batches are larger: in Python the cost is per request.
+Defaults match Kafka 4.0 (idempotent, acks=all, 5 ms linger), except that batches are larger, because the cost per
+request dominates in Python.
 """
 
 from __future__ import annotations
@@ -39,12 +37,26 @@ ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 @dataclass(frozen=True, slots=True)
 class ProducerSettings:
-    """How records are sent. Names are those of Kafka's producer."""
+    """Producer settings, named as in Kafka.
+
+    Attributes:
+        acks: 0, 1 or "all", as a number or as text.
+        enable_idempotence: Write each batch once and in order. Ignored unless acks is "all".
+        compression_type: "none", "gzip", "snappy", "lz4" or "zstd".
+        compression_level: The codec's level, or None for its default.
+        batch_size: The target batch size in bytes, before compression.
+        linger_ms: How long a batch waits for more records.
+        buffer_memory: The limit in bytes for undelivered batches.
+        max_block_ms: How long `send` waits for metadata or buffer space.
+        max_request_size: The limit in bytes for a request, and thus for a record.
+        max_in_flight: The limit of unacknowledged requests per connection.
+        delivery_timeout_ms: How long a record is retried.
+        transactional_id: Enables transactions, and fences earlier producers with this id.
+        transaction_timeout_ms: The coordinator aborts a transaction that stays open longer.
+    """
 
     acks: int | str = "all"
-    """0, 1 or "all"; also as the text that Kafka's producer takes."""
     enable_idempotence: bool = True
-    """Needs acks=all; with other acks it is off."""
     compression_type: str = "none"
     compression_level: int | None = None
     batch_size: int = 65_536
@@ -57,7 +69,7 @@ class ProducerSettings:
 
 
 class TopicQueues:
-    """A topic's partitions as the producer fills them, as of one metadata answer."""
+    """The partition queues of one topic."""
 
     __slots__ = ("info", "queues", "sticky")
 
@@ -67,13 +79,13 @@ class TopicQueues:
         self.sticky = sticky
 
     def update(self, info: TopicInfo) -> None:
-        """Take over newer metadata. Partitions only grow, unless the topic was made anew."""
+        """Apply newer metadata, adding queues for new partitions."""
         self.info = info
         have = len(self.queues)
         self.queues += [PartitionQueue(TopicPartition(info.name, row.partition)) for row in info.partitions[have:]]
 
     def draw(self) -> int:
-        """Take a new partition for records without a key, among those with a leader where there are any."""
+        """Pick a new partition for keyless records, preferring partitions with a leader."""
         partitions = [row.partition for row in self.info.partitions if row.leader >= 0]
         if not partitions:
             partitions = list(range(len(self.info.partitions)))
@@ -81,7 +93,20 @@ class TopicQueues:
 
 
 class Producer:
-    """Sends records to any Kafka-compatible cluster. Use it on one event loop."""
+    """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
+
+    Args:
+        bootstrap: HOST:PORT addresses, as a list or separated by commas.
+        settings: Batching, delivery and transaction settings.
+        key_serializer: Converts keys to bytes. The default accepts bytes and text.
+        value_serializer: The same for values.
+        partitioner: Replaces the default partition selection.
+        cluster: Connection and retry settings.
+        clock: The source of record timestamps.
+
+    Raises:
+        ValueError: An address or setting is invalid.
+    """
 
     def __init__(
         self,
@@ -94,7 +119,6 @@ class Producer:
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """Raises `ValueError` for settings that make no sense."""
         self._settings = settings = settings or ProducerSettings()
         self._key_serializer: Serializer = key_serializer or as_bytes
         self._value_serializer: Serializer = value_serializer or as_bytes
@@ -128,21 +152,30 @@ class Producer:
         self._topics: dict[str, TopicQueues] = {}
         self._unseen: KafkaError | None = None
 
-    # ---- life
+    # ---- lifecycle
 
     async def start(self) -> None:
-        """Reach the cluster. Raises `ClusterUnreachable`."""
+        """Connect to the cluster. A transactional producer also fences its predecessors.
+
+        Raises:
+            ClusterUnreachable: No bootstrap address responds.
+            KafkaError: The coordinator rejected the transactional id or timeout.
+        """
         await self._cluster.start()
 
     async def close(self) -> None:
-        """Send what is waiting, then close. Raises as `flush`."""
+        """Stop accepting records, flush and disconnect. An open transaction is aborted.
+
+        Raises:
+            KafkaError: As for `flush`. The producer is closed regardless.
+        """
         try:
             await self.flush()
         finally:
             await self.abandon()
 
     async def abandon(self) -> None:
-        """Close at once; what was not delivered fails."""
+        """Close immediately. Undelivered records fail with `DeliveryExpired`."""
         self._accumulator.close()
         await self._sender.close()
         await self._cluster.close()
@@ -175,13 +208,30 @@ class Producer:
         headers: Headers | Sequence[tuple[str, bytes | None]] = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
-        """Put a record into its batch and return its delivery; waits for memory up to max.block.ms.
+        """Add a record to its batch, waiting up to `max_block_ms` for metadata and for buffer space.
 
-        A `value` of None is a tombstone. Raises `ValueError` for a timestamp that records cannot have,
-        `MessageTooLarge`, `UnknownTopicOrPartition`, `BufferFull`, and what ended the producer.
+        Args:
+            topic: The topic name.
+            value: The value, or None for a tombstone.
+            key: The key, which selects the partition by default.
+            partition: An explicit partition number.
+            headers: Pairs of name and bytes.
+            timestamp_ms: The record's timestamp; by default the current time.
+
+        Returns:
+            A `Delivery` to await. If it is never awaited, `flush` raises its error.
+
+        Raises:
+            ValueError: The timestamp is out of range.
+            TypeError: The key, value or a header has an unsupported type.
+            MessageTooLarge: The record exceeds `max_request_size`.
+            UnknownTopicOrPartition: The topic or partition does not exist.
+            BufferFull: No buffer space became free in time.
+            RuntimeError: The producer is transactional and no transaction is open.
+            KafkaError: The producer is closed, or it or its transaction has failed.
         """
         if self._sender.is_woken:
-            await asyncio.sleep(0)  # a program that does nothing but send must not keep full batches from leaving
+            await asyncio.sleep(0)  # let the sender run even if the application never yields
         queues = self._topics.get(topic)
         if queues is None or queues.info is not self._cluster.topics.get(topic):
             queues = await self._queues_of(topic)
@@ -192,16 +242,18 @@ class Producer:
         if partition is None:
             partition = self._partition_for(queues, key, value)
         elif not 0 <= partition < len(queues.queues):
-            raise UnknownTopicOrPartition(f"topic {topic!r} has {len(queues.queues)} partitions, none is {partition}")
+            raise UnknownTopicOrPartition(
+                f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
+            )
         if timestamp_ms is None:
             timestamp_ms = self._clock.wall_ms()
         elif not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
-            raise ValueError(f"timestamp_ms is {timestamp_ms}; 0 to {LAST_TIMESTAMP_MS} are possible")
+            raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
         headers = tuple(headers) if headers else ()
         queue = queues.queues[partition]
         delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
         if delivery is None:
-            delivery = await self._append_when_room(queue, timestamp_ms, key, value, headers)
+            delivery = await self._append_blocking(queue, timestamp_ms, key, value, headers)
         if is_sticky:
             self._count_sticky(queues, queue, len(value) if value is not None else 0)
         return delivery
@@ -216,14 +268,25 @@ class Producer:
         headers: Headers | Sequence[tuple[str, bytes | None]] = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
-        """Send one record and wait until it is written. Raises what kept it from being so."""
+        """Send a record and wait for its acknowledgement. Takes the arguments of `send`.
+
+        Returns:
+            The record's partition, offset and timestamp.
+
+        Raises:
+            KafkaError: The record was rejected or its delivery timed out.
+        """
         delivery = await self.send(
             topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
         )
         return await delivery
 
     async def flush(self) -> None:
-        """Send everything now and wait until it is settled. Raises the first error of a record that nobody awaited."""
+        """Send all buffered records now and wait for their results.
+
+        Raises:
+            KafkaError: The first error of a record whose `Delivery` was not awaited.
+        """
         self._accumulator.flush()
         unsettled = list(self._accumulator.unsettled)
         while unsettled:
@@ -234,29 +297,37 @@ class Producer:
             raise error
 
     async def partitions_of(self, topic: str, patience_ms: int | None = None) -> list[TopicPartition]:
-        """Return a topic's partitions, creating it where the cluster does so by itself.
+        """Look up a topic's partitions. This creates the topic if auto-creation is enabled.
 
-        Raises `UnknownTopicOrPartition` when it is not there after `patience_ms` (default: max.block.ms).
+        Args:
+            topic: The topic name.
+            patience_ms: How long to wait for the topic; by default `max_block_ms`.
+
+        Returns:
+            The partitions in order.
+
+        Raises:
+            UnknownTopicOrPartition: The topic does not exist.
         """
         queues = await self._queues_of(topic, patience_ms)
         return [queue.partition for queue in queues.queues]
 
     @property
     def delivered_count(self) -> int:
-        """Records that were written, or with acks=0 sent."""
+        """The number of records acknowledged or, with acks=0, written to a socket."""
         return self._accumulator.delivered_count
 
     @property
     def failed_count(self) -> int:
-        """Records that were given up."""
+        """The number of records that failed."""
         return self._accumulator.failed_count
 
     @property
     def written(self) -> Mapping[TopicPartition, Written]:
-        """What was written to each partition: how many records, in how many bytes, and the range of their offsets."""
+        """The record count, size and offset range delivered to each partition."""
         return MappingProxyType(self._accumulator.written)
 
-    # ---- within
+    # ---- internals
 
     async def _queues_of(self, topic: str, patience_ms: int | None = None) -> TopicQueues:
         patience_ms = self._settings.max_block_ms if patience_ms is None else patience_ms
@@ -281,7 +352,7 @@ class Producer:
         if queues.sticky.count(size_bytes, batch_is_full=bool(queue.waiting) or queue.open is None):
             queues.draw()
 
-    async def _append_when_room(
+    async def _append_blocking(
         self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
     ) -> Delivery:
         try:
@@ -290,10 +361,10 @@ class Producer:
                     delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
                     if delivery is not None:
                         return delivery
-                    await self._accumulator.room()
+                    await self._accumulator.wait_for_memory()
         except TimeoutError:
             raise BufferFull(
-                f"{queue.partition}: no room within {self._settings.max_block_ms} ms; "
+                f"{queue.partition}: no buffer space within {self._settings.max_block_ms} ms; "
                 f"buffer.memory is {self._settings.buffer_memory} bytes"
             ) from None
 
@@ -316,4 +387,4 @@ def _codec(name: str) -> Codec:
     try:
         return Codec.named(name)
     except KeyError:
-        raise ValueError(f"no compression type is called {name!r}; try none, gzip, snappy, lz4 or zstd") from None
+        raise ValueError(f"unknown compression type {name!r}; expected none, gzip, snappy, lz4 or zstd") from None

@@ -1,15 +1,8 @@
-"""Sends due batches to their leaders, and reads the answers.
+"""Sends ready batches to partition leaders and handles the responses.
 
-One pass (`_pump`) takes at most one batch of each partition per request and keeps at most `max_in_flight` requests on
-a connection. With idempotence (the default) every batch has the partition's next sequence number, so that a retry after
-a lost answer is written once and in order (KIP-98); without it, order is kept by one request in flight per partition.
-What has to be there before a batch can go is `readiness`' to find, what becomes of it afterwards is decided by
-`batch_completion`.
-
-What has to be there before a batch can go: its leader, a connection to it, a producer id.
-
-Each is looked for in the background, by one task at a time: `wake` is called when it was found or did not come, and the
-sender looks again. An error that waiting does not mend ends the producer (`give_up`).
+A request carries at most one batch per partition, and a connection at most `max_in_flight` requests. With idempotence,
+sequence numbers keep retries ordered and free of duplicates (KIP-98); without it, each partition has one batch in
+flight. `Readiness` obtains leaders, connections and the producer id in the background. `completion` decides on retries.
 """
 
 from __future__ import annotations
@@ -48,7 +41,7 @@ TOPIC_IDS_FROM: Final = 13
 
 
 class Readiness:
-    """Connections to leaders and the producer id of one producer, as they are needed."""
+    """Obtains the prerequisites for sending. Calls `wake` after each attempt and `give_up` on a fatal error."""
 
     def __init__(
         self,
@@ -69,7 +62,7 @@ class Readiness:
         self._refresh_at = 0.0
 
     def connection_to_leader(self, partition: TopicPartition) -> Connection | None:
-        """Return the leader's connection; None when it has to be found or opened first, which is begun."""
+        """Return the open connection to the leader, or start obtaining it and return None."""
         leader = self._cluster.leader_of(partition)
         if leader is None:
             self.refresh()
@@ -80,20 +73,20 @@ class Readiness:
         return connection
 
     def has_producer_id(self) -> bool:
-        """True when there is a producer id or none is needed; else getting one is begun."""
+        """Return whether batches can be sequenced. If not, start requesting a producer id."""
         if not self._sequencing.needs_id:
             return True
         if self._identifying is None:
-            self._identifying = self._start(self._ask_producer_id())
+            self._identifying = self._start(self._request_producer_id())
         return False
 
     def refresh(self) -> None:
-        """Have the metadata renewed, no sooner after the last time than a retry is allowed."""
+        """Schedule a metadata refresh, subject to the retry backoff."""
         if self._refreshing is None:
             self._refreshing = self._start(self._refresh_metadata())
 
     async def close(self) -> None:
-        """Look for nothing any more."""
+        """Cancel the background tasks."""
         tasks = [*self._connecting.values()]
         tasks += [task for task in (self._refreshing, self._identifying) if task is not None]
         for task in tasks:
@@ -106,7 +99,7 @@ class Readiness:
         return task
 
     def _finished(self, task: asyncio.Task[None]) -> None:
-        """A task that ends with an error shows a mistake of ours: fail what waits instead of going on."""
+        """Fail the producer if a task raised unexpectedly, so that no caller hangs."""
         if not task.cancelled() and (error := task.exception()) is not None:
             self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
 
@@ -127,7 +120,7 @@ class Readiness:
             self._wake()
 
     async def _react_to(self, error: KafkaError) -> None:
-        """Fail what waits, where another attempt would be in vain; else prepare for one."""
+        """Fail the producer on a fatal error; otherwise back off and refresh metadata."""
         if reaction_to(error) is Reaction.GIVE_UP:
             self._give_up(error)
         else:
@@ -145,7 +138,7 @@ class Readiness:
             self._failures += 1
         self._refresh_at = loop.time() + self._cluster.retry_delay_seconds(self._failures)
 
-    async def _ask_producer_id(self) -> None:
+    async def _request_producer_id(self) -> None:
         """Get a producer id from any broker."""
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=2**31 - 1)
         try:
@@ -169,7 +162,7 @@ class SenderSettings(NamedTuple):
 
 
 class Sender:
-    """One producer's sending side. `wake` is safe to call as often as one likes; the pass runs once per loop turn."""
+    """The send loop of one producer. It runs at most once per event-loop iteration."""
 
     def __init__(
         self,
@@ -178,7 +171,6 @@ class Sender:
         settings: SenderSettings,
         on_unseen: Callable[[KafkaError], None],
     ) -> None:
-        """`on_unseen` gets the error of a batch of which nobody awaits a record."""
         self._cluster = cluster
         self._accumulator = accumulator
         self._settings = settings
@@ -195,17 +187,17 @@ class Sender:
 
     @property
     def is_woken(self) -> bool:
-        """A pass is due, and the event loop has not come to it yet."""
+        """Whether a send pass is scheduled."""
         return self._is_woken
 
     def wake(self) -> None:
-        """Have a pass run soon."""
+        """Schedule a send pass."""
         if not self._is_woken and not self._is_closed:
             self._is_woken = True
             asyncio.get_running_loop().call_soon(self._pump)
 
     async def close(self) -> None:
-        """Stop; what was not settled fails."""
+        """Stop sending and fail all incomplete batches."""
         self._is_closed = True
         for timer in (self._timer, self._expiry_timer):
             if timer is not None:
@@ -236,7 +228,7 @@ class Sender:
             self._wake_at(later)
 
     def _collect(self) -> tuple[dict[Connection, list[ProducerBatch]], float | None]:
-        """Take a request's worth of due batches for each broker that can take one; and when to look again."""
+        """Return one request's batches for each available broker, and the time of the next retry."""
         requests: dict[Connection, list[ProducerBatch]] = {}
         sizes: defaultdict[Connection, int] = defaultdict(int)
         now = asyncio.get_running_loop().time()
@@ -295,34 +287,34 @@ class Sender:
             return
         names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
         self._in_flight[connection] += 1
-        sent.add_done_callback(partial(self._answered, connection, batches, names))
+        sent.add_done_callback(partial(self._on_response, connection, batches, names))
 
     def _version(self, connection: Connection, request: ProduceRequest) -> int:
-        """The best version, below those that name topics by id when one's id is not known."""
+        """Return the highest usable Produce version."""
         version = connection.version_for(ApiKey.PRODUCE)
         if version >= TOPIC_IDS_FROM and any(topic.topic_id == ZERO_TOPIC_ID for topic in request.topic_data):
             version = connection.version_for(ApiKey.PRODUCE, at_most=TOPIC_IDS_FROM - 1)
         return version
 
-    # ---- answers
+    # ---- responses
 
-    def _answered(
+    def _on_response(
         self,
         connection: Connection,
         batches: list[ProducerBatch],
         names: dict[TopicId, str],
-        answer: asyncio.Future[Message | None],
+        sent: asyncio.Future[Message | None],
     ) -> None:
         self._in_flight[connection] -= 1
         if not connection.is_open and self._in_flight[connection] <= 0:
             del self._in_flight[connection]
-        error = answer.exception()
+        error = sent.exception()
         if error is not None:
             reason = error if isinstance(error, KafkaError) else UnknownServerError(str(error))
             self._cluster.refresh_soon()
             for batch in batches:
                 self._completion.fail(batch, reason)
-        elif (response := answer.result()) is None:
+        elif (response := sent.result()) is None:
             for batch in batches:
                 self._completion.succeed(batch, NO_OFFSET)
         else:
@@ -333,15 +325,15 @@ class Sender:
                 for row in topic.partition_responses
             }
             for batch in batches:
-                self._take_row(batch, rows.get(batch.queue.partition), response.node_endpoints)
+                self._complete_batch(batch, rows.get(batch.queue.partition), response.node_endpoints)
         self.wake()
 
-    def _take_row(
+    def _complete_batch(
         self, batch: ProducerBatch, row: PartitionProduceResponse | None, endpoints: Sequence[NodeEndpoint]
     ) -> None:
         if row is None:
             self._completion.fail(
-                batch, UnknownServerError(f"{batch.queue.partition}: the broker's answer leaves it out")
+                batch, UnknownServerError(f"{batch.queue.partition}: missing from the Produce response")
             )
             return
         error = error_for_code(row.error_code, row.error_message)
@@ -349,7 +341,7 @@ class Sender:
             batch.log_append_time_ms = row.log_append_time_ms
             self._completion.succeed(batch, row.base_offset)
         elif isinstance(error, DuplicateSequenceNumber):
-            self._completion.succeed(batch, NO_OFFSET)  # written before, too long ago for the broker to know where
+            self._completion.succeed(batch, NO_OFFSET)  # the broker no longer knows the original offset
         elif isinstance(error, MessageTooLarge) and batch.count > 1 and not batch.done.done():
             self._completion.split(batch)
         elif row.record_errors:
@@ -363,7 +355,7 @@ class Sender:
             )
             self._completion.fail(batch, error, has_moved=has_moved)
 
-    # ---- time
+    # ---- timers
 
     def _wake_at(self, when: float) -> None:
         if self._timer is not None:
