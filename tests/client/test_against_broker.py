@@ -168,7 +168,7 @@ def test_one_record_that_the_topic_cannot_take_is_named_and_fails_its_batch() ->
         async with Producer(address) as producer:
             keyed = await producer.send("keyed", b"v", key=b"k")
             keyless = await producer.send("keyed", b"v")
-            with pytest.raises(InvalidRecord, match="keyed-0: a record without a key"):
+            with pytest.raises(InvalidRecord, match=r"keyed-0: .*a record without a key"):
                 await keyless
             with pytest.raises(RefusedWithBatch):
                 await keyed

@@ -21,12 +21,14 @@ if TYPE_CHECKING:
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.group.membership import GroupSettings, RebalanceListener
-    from ottla.client.group.offsets import OffsetAndMetadata
+    from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
     from ottla.client.producer.batch import Delivery, RecordMetadata, Written
     from ottla.client.producer.producer import Producer, ProducerSettings
+    from ottla.client.properties import ClientProperties
 
 __all__ = [
     "Admin",
+    "ClientProperties",
     "ClusterSettings",
     "ConnectionSettings",
     "Consumer",
@@ -34,6 +36,7 @@ __all__ = [
     "ConsumerRecord",
     "Delivery",
     "FetchSettings",
+    "GroupMetadata",
     "GroupSettings",
     "IsolationLevel",
     "OffsetAndMetadata",
@@ -47,6 +50,7 @@ __all__ = [
 
 _MODULES: Final = {
     "Admin": "admin.admin",
+    "ClientProperties": "properties",
     "ClusterSettings": "cluster",
     "ConnectionSettings": "connection",
     "Consumer": "consumer.consumer",
@@ -54,6 +58,7 @@ _MODULES: Final = {
     "ConsumerRecord": "consumer.records",
     "Delivery": "producer.batch",
     "FetchSettings": "consumer.fetcher",
+    "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
     "OffsetAndMetadata": "group.offsets",
     "Producer": "producer.producer",

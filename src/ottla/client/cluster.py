@@ -12,10 +12,10 @@ import random
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from ottla.client.connection import Connection, ConnectionSettings, Dialer, format_address
-from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
 from ottla.errors import (
@@ -36,6 +36,10 @@ from ottla.protocol.messages.metadata import (
 )
 
 M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+
+SHORT_BACKOFF_MS: Final = 2
+"""The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +88,12 @@ class Cluster:
         self._refreshing: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
         self._refreshing_since: float | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._is_closed = False
+        self._bootstrap_lock = asyncio.Lock()
+        self._lookups: dict[str, asyncio.Task[None]] = {}
+        self._next_lookup: list[str] = []
+        self._short_backoff = Backoff(SHORT_BACKOFF_MS, self.settings.retry_backoff_max_ms)
         self._retry_backoff = Backoff(self.settings.retry_backoff_ms, self.settings.retry_backoff_max_ms)
         self._dialer = Dialer(
             self.settings.connection,
@@ -94,23 +104,52 @@ class Cluster:
 
     async def start(self) -> None:
         """Fetch the initial metadata. Raises `ClusterUnreachable` if no bootstrap address responds."""
+        if self._is_closed:
+            self._is_closed, self._loop, self._bootstrap_lock = False, None, asyncio.Lock()
         await self.refresh()
+
+    def check_loop(self) -> None:
+        """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._loop = loop
+        elif loop is not self._loop:
+            raise RuntimeError(
+                "this client belongs to another event loop; create one per loop and process, "
+                "or share an ottla.client.sync client between threads"
+            )
+
+    def check_open(self) -> None:
+        """Raise `ClientClosed` after `close`, or `RuntimeError` on another event loop."""
+        if self._is_closed:
+            raise ClientClosed
+        self.check_loop()
+
+    async def _join(self, task: asyncio.Task[T]) -> T:
+        """Await a shared task without passing cancellation on in either direction."""
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise ClientClosed
+        return task.result()
 
     async def close(self) -> None:
         """Close all connections and stop background tasks. Pending calls raise `ClientClosed`."""
+        self.check_loop()
+        self._is_closed = True
         if self._age_timer is not None:
             self._age_timer.cancel()
-        tasks: list[asyncio.Task[Connection] | asyncio.Task[None]] = [*self._opening.values()]
+        tasks: list[asyncio.Task[Connection] | asyncio.Task[None]] = [*self._opening.values(), *self._lookups.values()]
+        self._lookups.clear()
+        self._next_lookup = []
         if self._refreshing is not None:
             tasks.append(self._refreshing)
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
         connections = [*self._connections.values()]
         if self._bootstrap_connection is not None:
             connections.append(self._bootstrap_connection)
         self._connections.clear()
-        await asyncio.gather(*(connection.close() for connection in connections))
+        await asyncio.gather(*tasks, *(connection.close() for connection in connections), return_exceptions=True)
 
     # ---- connections
 
@@ -125,6 +164,7 @@ class Cluster:
         `channel` selects a separate connection for long requests such as fetches. Raises `ConnectionLost`, or
         `LeaderNotAvailable` for an unknown node id.
         """
+        self.check_open()
         connection = self.open_connection_to(node_id, channel)
         if connection is not None:
             return connection
@@ -134,7 +174,7 @@ class Cluster:
             task = asyncio.get_running_loop().create_task(self._open(key))
             self._opening[key] = task
             task.add_done_callback(lambda done: self._opened(key, done))
-        return await asyncio.shield(task)
+        return await self._join(task)
 
     async def _open(self, key: tuple[int, str]) -> Connection:
         broker = self.brokers.get(key[0])
@@ -163,6 +203,7 @@ class Cluster:
 
         Raises `ClusterUnreachable` if neither a known broker nor a bootstrap address is reachable.
         """
+        self.check_open()
         usable = [connection for (_, channel), connection in self._connections.items() if not channel]
         if self._bootstrap_connection is not None:
             usable.append(self._bootstrap_connection)
@@ -177,7 +218,15 @@ class Cluster:
                 failures[error.address] = error.reason
             except KafkaError as error:
                 failures[f"broker {node_id}"] = str(error)
-        return await self._connect_to_bootstrap(failures)
+        async with self._bootstrap_lock:
+            self.check_open()
+            connection = self._bootstrap_connection
+            if connection is None or not connection.is_open:
+                connection = await self._connect_to_bootstrap(failures)
+        if self._is_closed:
+            connection.abandon()
+            raise ClientClosed
+        return connection
 
     def _rebootstrap(self) -> None:
         """Forget brokers and topics; the next request goes through a bootstrap address."""
@@ -234,9 +283,10 @@ class Cluster:
         """Return the loop time at which a call that starts now stops retrying."""
         return asyncio.get_running_loop().time() + self.settings.api_timeout_ms / 1000
 
-    async def pause(self, attempt: int, deadline: float, error: KafkaError) -> None:
+    async def pause(self, attempt: int, deadline: float, error: KafkaError, *, is_brief: bool = False) -> None:
         """Back off after `attempt` failures, or raise `error` if that would pass `deadline`."""
-        seconds = self._retry_backoff.delay_seconds(attempt, random.random)
+        self.check_open()
+        seconds = (self._short_backoff if is_brief else self._retry_backoff).delay_seconds(attempt, random.random)
         if asyncio.get_running_loop().time() + seconds > deadline:
             raise error
         await asyncio.sleep(seconds)
@@ -282,10 +332,50 @@ class Cluster:
                 error = self.topic_errors.get(name) or UnknownTopicOrPartition(f"topic {name!r} does not exist")
                 if reaction_to(error) is Reaction.GIVE_UP:
                     raise error
-                await self.pause(attempt, deadline, error)
+                await self.pause(attempt, deadline, error, is_brief=True)
             attempt += 1
-            await self.refresh()
+            await self.load_topics([name])
         return topic
+
+    async def require_topics(self, names: Iterable[str], patience_ms: int | None = 0) -> list[TopicInfo]:
+        """Like `topic` for several topics, with one request for all that are not cached."""
+        unique = dict.fromkeys(names)
+        await self.load_topics(unique)
+        return [await self.topic(name, patience_ms) for name in unique]
+
+    async def load_topics(self, names: Iterable[str]) -> None:
+        """Fetch the topics that are not cached. Concurrent calls share a request.
+
+        A full refresh for each new topic would make the total cost quadratic.
+        """
+        self.check_open()
+        tasks: set[asyncio.Task[None]] = set()
+        for name in names:
+            self._wanted.add(name)
+            if name not in self.topics or not self.topics[name].partitions:
+                tasks.add(self._lookups.get(name) or self._schedule_lookup(name))
+        for task in tasks:
+            await self._join(task)
+
+    def _schedule_lookup(self, name: str) -> asyncio.Task[None]:
+        if self._next_lookup:
+            task = self._lookups[self._next_lookup[0]]
+        else:
+            task = asyncio.get_running_loop().create_task(self._look_up())
+            task.add_done_callback(_mark_seen)
+        self._next_lookup.append(name)
+        self._lookups[name] = task
+        return task
+
+    async def _look_up(self) -> None:
+        names, self._next_lookup = self._next_lookup, []
+        try:
+            self.update(await self.ask_metadata(names, allow_auto_create=self.settings.allow_auto_create_topics))
+        finally:
+            for name in names:
+                self._lookups.pop(name, None)
+        if self._age_timer is None:
+            self._schedule_refresh()
 
     def refresh_soon(self) -> asyncio.Task[None]:
         """Return the running background refresh, starting one if there is none."""
@@ -297,10 +387,11 @@ class Cluster:
 
     async def refresh(self) -> None:
         """Refresh the brokers and all topics in use. Raises `KafkaError`."""
+        self.check_open()
         task = self._refreshing
         if task is not None and not task.done():
             await asyncio.wait([task])  # it may not include the caller's topics
-        await asyncio.shield(self.refresh_soon())
+        await self._join(self.refresh_soon())
 
     async def _refresh(self) -> None:
         loop = asyncio.get_running_loop()
@@ -309,9 +400,14 @@ class Cluster:
         elif loop.time() - self._refreshing_since >= self.settings.metadata_recovery_rebootstrap_trigger_ms / 1000:
             self._refreshing_since = loop.time()
             self._rebootstrap()
+        self.check_open()
+        self._schedule_refresh()  # before the request, so that a failure does not end periodic refreshes
         names = sorted(self._wanted)
         self.update(await self.ask_metadata(names, allow_auto_create=self.settings.allow_auto_create_topics))
         self._refreshing_since = None
+
+    def _schedule_refresh(self) -> None:
+        loop = asyncio.get_running_loop()
         if self._age_timer is not None:
             self._age_timer.cancel()
         self._age_timer = loop.call_later(self.settings.metadata_max_age_ms / 1000, self.refresh_soon)

@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ottla.errors import (
+    BrokerNotAvailable,
     InvalidRecord,
     KafkaError,
     NetworkException,
     OffsetOutOfRange,
+    OperationNotAttempted,
     RequestTimedOut,
     error_for_code,
 )
@@ -31,6 +33,9 @@ class ConnectionLost(NetworkException):
         self.address = address
         self.reason = reason
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.address, self.reason), self.__dict__
+
 
 class ClusterUnreachable(NetworkException):
     """No broker or bootstrap address is reachable.
@@ -42,6 +47,25 @@ class ClusterUnreachable(NetworkException):
     def __init__(self, failures: Mapping[str, str]) -> None:
         super().__init__("; ".join(f"{address}: {reason}" for address, reason in failures.items()))
         self.failures = dict(failures)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.failures,), self.__dict__
+
+
+class ClientClosed(BrokerNotAvailable):
+    """The client was closed before or during the call."""
+
+    sentence = "The client is closed."
+
+
+class CommitOutcomeUnknown(RequestTimedOut):
+    """The coordinator did not confirm a commit in time. The transaction may or may not be committed."""
+
+
+class TransactionAborted(OperationNotAttempted):
+    """The record's transaction was aborted before the record was acknowledged."""
+
+    sentence = "The transaction was aborted."
 
 
 class DeliveryExpired(RequestTimedOut):
@@ -77,6 +101,7 @@ def about_partition(partition: TopicPartition, error: KafkaError) -> KafkaError:
     if error.message is not None and str(partition) in error.message:
         return error
     named = KafkaError.__new__(type(error))
+    named.__dict__.update(error.__dict__)
     KafkaError.__init__(named, f"{partition}: {error}")
     return named
 

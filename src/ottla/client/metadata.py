@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from ottla.client.connection import format_address
-from ottla.model import TopicId
+from ottla.model import TopicId, TopicPartition
 from ottla.protocol.messages.metadata import MetadataResponseTopic
 
 DEFAULT_PORT: Final = 9092
@@ -45,7 +46,18 @@ class TopicInfo(NamedTuple):
 
 
 def parse_bootstrap(bootstrap: str | Iterable[str]) -> list[tuple[str, int]]:
-    """Return hosts and ports of "HOST[:PORT],..." or a list of such. Raises `ValueError`."""
+    """Parse bootstrap addresses.
+
+    Args:
+        bootstrap: `[NAME://]HOST[:PORT]` entries, as a list or separated by commas. As in Kafka's Java client, the
+            listener name is ignored: it does not select a security protocol.
+
+    Returns:
+        The hosts and ports.
+
+    Raises:
+        ValueError: There is no address, or one is invalid.
+    """
     entries = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
     addresses = [_parse_address(entry.strip()) for entry in entries if entry.strip()]
     if not addresses:
@@ -54,13 +66,14 @@ def parse_bootstrap(bootstrap: str | Iterable[str]) -> list[tuple[str, int]]:
 
 
 def _parse_address(text: str) -> tuple[str, int]:
+    text = re.sub(r"^[\w.-]+://(?=.)", "", text)
     host, colon, port = text.rpartition(":")
     if text.endswith("]") or not colon or (":" in host and not host.startswith("[")):
         host, port = text, str(DEFAULT_PORT)
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     if not host or "[" in host or "]" in host or not port.isdecimal() or not 0 < int(port) < 65_536:
-        raise ValueError(f"{text!r} is no address; HOST:PORT is expected")
+        raise ValueError(f"{text!r} is not a valid address; HOST:PORT is expected")
     return host, int(port)
 
 
@@ -86,3 +99,11 @@ def newest_epochs(old: Sequence[PartitionInfo], new: Sequence[PartitionInfo]) ->
         old[index] if index < len(old) and old[index].leader_epoch > partition.leader_epoch else partition
         for index, partition in enumerate(new)
     )
+
+
+def by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:
+    """Group partition numbers by topic."""
+    topics: dict[str, list[int]] = {}
+    for partition in partitions:
+        topics.setdefault(partition.topic, []).append(partition.partition)
+    return topics

@@ -89,3 +89,17 @@ def as_bytes(value: bytes | bytearray | memoryview | str) -> bytes:
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
     raise TypeError(f"bytes or str expected, not {type(value).__name__}; give the producer a serializer")
+
+
+def checked(serializer: Serializer | None) -> Serializer:
+    """Guard a serializer, so that a result of the wrong type cannot corrupt a batch shared with other records.
+
+    Args:
+        serializer: A custom serializer, or None for the default.
+
+    Returns:
+        A serializer that returns bytes or None, or raises `TypeError`.
+    """
+    if serializer is None:
+        return as_bytes
+    return lambda value: None if (data := serializer(value)) is None else as_bytes(data)

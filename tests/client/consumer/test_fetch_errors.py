@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from ottla.client.consumer.fetch_errors import MAX_FAILURES
 from ottla.client.errors import ConnectionLost
 from ottla.errors import NotLeaderOrFollower, OffsetOutOfRange
 from ottla.protocol.apis import ApiKey
@@ -94,14 +93,15 @@ def test_a_broker_that_answers_nothing_is_told_of_when_a_call_would_be_over() ->
     cluster.run(work)
 
 
-def test_errors_that_come_fast_are_told_of_after_ten() -> None:
+def test_retries_are_bounded_by_time_and_the_consumer_stays_usable() -> None:
     cluster = ScriptedCluster()
     cluster.fill(0, b"a")
-    cluster.reply(ApiKey.FETCH, *[refuse(NotLeaderOrFollower)] * MAX_FAILURES)
+    cluster.reply(ApiKey.FETCH, *[refuse(NotLeaderOrFollower)] * 90)
 
     async def work() -> None:
         async with a_consumer("earliest") as consumer:
             await consumer.assign([T0])
+            assert await consumer.next_record(55_000) is None
             with pytest.raises(NotLeaderOrFollower):
                 await consumer.next_record(600_000)
             assert await values(consumer, 1) == [b"a"]

@@ -6,11 +6,10 @@ async with Admin("localhost:9092") as admin:
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
@@ -25,10 +24,12 @@ from ottla.client.admin.configs import (
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
 from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
+from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.metadata import BrokerAddress, TopicInfo, topic_info
-from ottla.errors import KafkaError, LeaderNotAvailable, error_for_code
+from ottla.errors import KafkaError, error_for_code
 from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
     from ottla.client.admin.groups import Groups
     from ottla.client.admin.quorum import Quorum
     from ottla.client.admin.replicas import Replicas
+    from ottla.client.admin.transactions import Transactions
     from ottla.client.admin.users import Users
 
 BROKER_DEFAULT: Final = -1
@@ -145,6 +147,13 @@ class Admin:
         from ottla.client.admin.quorum import Quorum
 
         return Quorum(self._cluster)
+
+    @cached_property
+    def transactions(self) -> Transactions:
+        """Listing, describing and aborting transactions."""
+        from ottla.client.admin.transactions import Transactions
+
+        return Transactions(self._cluster)
 
     # ---- lifecycle
 
@@ -345,7 +354,6 @@ class Admin:
         Returns:
             Each partition's offset or error.
         """
-        self._cluster.want({partition.topic for partition in timestamps_ms})
         return await list_offsets(self._cluster, timestamps_ms, isolation_level)
 
     async def delete_records(
@@ -362,30 +370,21 @@ class Admin:
         Raises:
             UnknownTopicOrPartition: A topic does not exist.
         """
-        for name in {partition.topic for partition in before_offsets}:
-            await self._cluster.topic(name, patience_ms=0)
-        by_leader: defaultdict[int | None, dict[TopicPartition, int]] = defaultdict(dict)
-        for partition, offset in before_offsets.items():
-            by_leader[self._cluster.leader_of(partition)][partition] = offset
-        results: dict[TopicPartition, int | KafkaError] = {
-            partition: LeaderNotAvailable(f"{partition} has no leader") for partition in by_leader.pop(None, {})
-        }
-        answers = await asyncio.gather(*(self._delete_records(node, rows) for node, rows in by_leader.items()))
-        for answer in answers:
-            results.update(answer)
-        return results
+        await self._cluster.require_topics(partition.topic for partition in before_offsets)
+        return await call_leaders(self._cluster, before_offsets, partial(self._delete_records, before_offsets))
 
     async def _delete_records(
-        self, node_id: int | None, before_offsets: Mapping[TopicPartition, int]
+        self, before_offsets: Mapping[TopicPartition, int], connection: Connection, partitions: list[TopicPartition]
     ) -> dict[TopicPartition, int | KafkaError]:
         topics: defaultdict[str, list[DeleteRecordsPartition]] = defaultdict(list)
-        for partition, offset in before_offsets.items():
+        for partition in partitions:
+            offset = before_offsets[partition]
             topics[partition.topic].append(DeleteRecordsPartition(partition_index=partition.partition, offset=offset))
         request = DeleteRecordsRequest(
             topics=[DeleteRecordsTopic(name=name, partitions=rows) for name, rows in topics.items()],
             timeout_ms=self._timeout_ms,
         )
-        response = await self._cluster.call(ApiKey.DELETE_RECORDS, request, DeleteRecordsResponse, node_id)
+        response = await connection.call(ApiKey.DELETE_RECORDS, request, DeleteRecordsResponse)
         return {
             TopicPartition(topic.name, row.partition_index): named_error(
                 row.error_code, None, f"{topic.name}-{row.partition_index}"
@@ -490,9 +489,17 @@ class Admin:
             The new id.
         """
         request = InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=2**31 - 1)
-        response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
-        raise_error(response.error_code)
-        return response.producer_id
+        deadline = self._cluster.deadline()
+        attempt = 0
+        while True:
+            response = await self._cluster.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+            error = error_for_code(response.error_code)
+            if error is None:
+                return response.producer_id
+            if not error.retriable:
+                raise error
+            attempt += 1
+            await self._cluster.pause(attempt, deadline, error)
 
     async def api_versions(self, node_id: int | None = None) -> ApiVersionsResponse:
         """Get a broker's API version ranges and features.

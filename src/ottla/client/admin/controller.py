@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections.abc import Mapping
 from typing import TypeVar
 
 from ottla.client.cluster import Cluster
+from ottla.client.errors import ConnectionLost, raise_error
 from ottla.errors import KafkaError, LeaderNotAvailable, NotController, UnknownTopicOrPartition, error_for_code
-from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 
@@ -24,12 +24,42 @@ async def ask_controller(cluster: Cluster, api_key: ApiKey, request: Message, re
     while True:
         controller = cluster.controller_id
         node_id = controller if controller in cluster.brokers else None
-        response = await cluster.call(api_key, request, response_type, node_id)
-        if not _is_from_wrong_controller(response):
-            return response
+        error: KafkaError = NotController()
+        try:
+            connection = await (cluster.any_connection() if node_id is None else cluster.connection_to(node_id))
+            response = await connection.call(api_key, request, response_type)
+            if not _is_from_wrong_controller(response):
+                return response
+        except (ConnectionLost, LeaderNotAvailable) as lost:
+            error = lost
         attempt += 1
-        await cluster.pause(attempt, deadline, NotController())
+        await cluster.pause(attempt, deadline, error)
         await cluster.refresh()
+
+
+async def call_all_brokers(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> dict[int, M]:
+    """Return every broker's response by node id, or raise its top-level error.
+
+    After a retriable error all brokers are queried again, since others may have taken over from the failed one.
+    """
+
+    async def call(node_id: int) -> tuple[int, M]:
+        connection = await cluster.connection_to(node_id)
+        response = await connection.call(api_key, request, response_type)
+        raise_error(getattr(response, "error_code", 0))
+        return node_id, response
+
+    deadline = cluster.deadline()
+    attempt = 0
+    while True:
+        await cluster.refresh()
+        try:
+            return dict(await asyncio.gather(*map(call, cluster.brokers)))
+        except KafkaError as error:
+            if not error.retriable:
+                raise
+            attempt += 1
+            await cluster.pause(attempt, deadline, error)
 
 
 def _is_from_wrong_controller(response: Message) -> bool:
@@ -61,11 +91,3 @@ def only(results: Mapping[K, R | KafkaError]) -> R:
     if isinstance(result, KafkaError):
         raise result
     return result
-
-
-def by_topic(partitions: Iterable[TopicPartition]) -> dict[str, list[int]]:
-    """Group partition numbers by topic."""
-    topics: defaultdict[str, list[int]] = defaultdict(list)
-    for partition in partitions:
-        topics[partition.topic].append(partition.partition)
-    return dict(topics)

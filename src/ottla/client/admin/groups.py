@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from ottla.client.admin.controller import call_all_brokers
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.group.coordinator import GroupLink
+from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.errors import (
@@ -122,17 +122,10 @@ class Groups:
             UnsupportedVersion: A broker does not support a given filter.
         """
         request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
-        await self._cluster.refresh()
-        results = await asyncio.gather(
-            *(
-                self._cluster.call(ApiKey.LIST_GROUPS, request, ListGroupsResponse, node_id)
-                for node_id in self._cluster.brokers
-            )
-        )
+        responses = await call_all_brokers(self._cluster, ApiKey.LIST_GROUPS, request, ListGroupsResponse)
         found: dict[str, GroupListing] = {}
-        for result in results:
-            raise_error(result.error_code)
-            for row in result.groups:
+        for response in responses.values():
+            for row in response.groups:
                 found[row.group_id] = GroupListing(row.group_id, row.protocol_type, row.group_state, row.group_type)
         return [found[group_id] for group_id in sorted(found)]
 
@@ -148,7 +141,7 @@ class Groups:
         return {group_id: await self._describe(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
-        link = GroupLink(self._cluster, group_id)
+        link = CoordinatorLink(self._cluster, group_id)
         try:
             return await self._describe_consumer(link)
         except (GroupIdNotFound, UnsupportedVersion):
@@ -160,22 +153,24 @@ class Groups:
         except KafkaError as error:
             return error
 
-    async def _describe_consumer(self, link: GroupLink) -> GroupDescription:
-        connection = await link.connection()
-        request = ConsumerGroupDescribeRequest(group_ids=[link.group_id])
-        response = await connection.call(ApiKey.CONSUMER_GROUP_DESCRIBE, request, ConsumerGroupDescribeResponse)
+    async def _describe_consumer(self, link: CoordinatorLink) -> GroupDescription:
+        request = ConsumerGroupDescribeRequest(group_ids=[link.key])
+        response = await link.call(
+            ApiKey.CONSUMER_GROUP_DESCRIBE, request, ConsumerGroupDescribeResponse, lambda it: it.groups[0].error_code
+        )
         group = response.groups[0]
         raise_error(group.error_code, group.error_message)
         return _described_consumer(group)
 
-    async def _describe_classic(self, link: GroupLink) -> GroupDescription:
-        connection = await link.connection()
-        request = DescribeGroupsRequest(groups=[link.group_id])
-        response = await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)
+    async def _describe_classic(self, link: CoordinatorLink) -> GroupDescription:
+        request = DescribeGroupsRequest(groups=[link.key])
+        response = await link.call(
+            ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse, lambda it: it.groups[0].error_code
+        )
         group = response.groups[0]
         raise_error(group.error_code)
         if group.group_state == DEAD:
-            raise GroupIdNotFound(f"group {link.group_id!r} does not exist")
+            raise GroupIdNotFound(f"group {link.key!r} does not exist")
         return _described_classic(group)
 
     async def delete(self, group_ids: Iterable[str]) -> dict[str, KafkaError | None]:
@@ -191,9 +186,11 @@ class Groups:
 
     async def _delete(self, group_id: str) -> KafkaError | None:
         try:
-            connection = await GroupLink(self._cluster, group_id).connection()
+            link = CoordinatorLink(self._cluster, group_id)
             request = DeleteGroupsRequest(groups_names=[group_id])
-            response = await connection.call(ApiKey.DELETE_GROUPS, request, DeleteGroupsResponse)
+            response = await link.call(
+                ApiKey.DELETE_GROUPS, request, DeleteGroupsResponse, lambda it: it.results[0].error_code
+            )
         except KafkaError as error:
             return error
         failure = error_for_code(response.results[0].error_code)
@@ -226,16 +223,16 @@ class Groups:
         ]
         if not leaving:
             return {}
-        connection = await GroupLink(self._cluster, group_id).connection()
+        link = CoordinatorLink(self._cluster, group_id)
         request = LeaveGroupRequest(group_id=group_id, members=leaving)
-        response = await connection.call(ApiKey.LEAVE_GROUP, request, LeaveGroupResponse)
+        response = await link.call(ApiKey.LEAVE_GROUP, request, LeaveGroupResponse)
         raise_error(response.error_code)
         return {row.group_instance_id or row.member_id: error_for_code(row.error_code) for row in response.members}
 
     # ---- offsets
 
     async def committed(
-        self, group_id: str, partitions: Iterable[TopicPartition] | None = None
+        self, group_id: str, partitions: Iterable[TopicPartition] | None = None, *, require_stable: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Fetch a group's committed offsets.
 
@@ -250,7 +247,9 @@ class Groups:
         Raises:
             KafkaError: The lookup failed.
         """
-        return await fetch_committed(GroupLink(self._cluster, group_id), partitions, require_stable=False)
+        return await fetch_committed(
+            CoordinatorLink(self._cluster, group_id), partitions, require_stable=require_stable
+        )
 
     async def commit(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> CommitResults:
         """Set the offsets of an empty group.
@@ -262,7 +261,7 @@ class Groups:
         Returns:
             Each partition's error, or None.
         """
-        return await commit_offsets(GroupLink(self._cluster, group_id), offsets)
+        return await commit_offsets(CoordinatorLink(self._cluster, group_id), offsets)
 
     async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
         """Delete committed offsets of topics to which no member subscribes.
@@ -277,7 +276,7 @@ class Groups:
         Raises:
             GroupIdNotFound: The group does not exist.
         """
-        connection = await GroupLink(self._cluster, group_id).connection()
+        link = CoordinatorLink(self._cluster, group_id)
         topics: dict[str, list[OffsetDeleteRequestPartition]] = {}
         for partition in partitions:
             row = OffsetDeleteRequestPartition(partition_index=partition.partition)
@@ -286,7 +285,7 @@ class Groups:
             group_id=group_id,
             topics=[OffsetDeleteRequestTopic(name=name, partitions=rows) for name, rows in topics.items()],
         )
-        response = await connection.call(ApiKey.OFFSET_DELETE, request, OffsetDeleteResponse)
+        response = await link.call(ApiKey.OFFSET_DELETE, request, OffsetDeleteResponse)
         raise_error(response.error_code)
         return {
             TopicPartition(topic.name, row.partition_index): error_for_code(row.error_code)
@@ -316,9 +315,7 @@ class Groups:
         return [_lag(partition, committed.get(partition), beginnings, ends) for partition in asked]
 
     async def _offsets_at(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
-        self._cluster.want({partition.topic for partition in partitions})
-        if any(partition.topic not in self._cluster.topics for partition in partitions):
-            await self._cluster.refresh()
+        await self._cluster.load_topics(partition.topic for partition in partitions)
         available = [partition for partition in partitions if self._cluster.leader_of(partition) is not None]
         results = await list_offsets(self._cluster, dict.fromkeys(available, timestamp_ms))
         return {

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from ottla.client.admin.controller import ask_controller, by_topic, known_node, named_error
+from ottla.client.admin.controller import ask_controller, known_node, named_error
 from ottla.client.cluster import Cluster
+from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
-from ottla.errors import KafkaError, LeaderNotAvailable, error_for_code
+from ottla.client.leaders import call_leaders
+from ottla.client.metadata import by_topic
+from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.alter_partition_reassignments import (
@@ -270,24 +272,15 @@ class Replicas:
             UnknownTopicOrPartition: A topic does not exist.
         """
         wanted = list(partitions)
-        for name in {partition.topic for partition in wanted}:
-            await self._cluster.topic(name, patience_ms=0)
-        by_leader: defaultdict[int | None, list[TopicPartition]] = defaultdict(list)
-        for partition in wanted:
-            by_leader[self._cluster.leader_of(partition)].append(partition)
-        found: dict[TopicPartition, list[ActiveProducer] | KafkaError] = {
-            partition: LeaderNotAvailable(f"{partition} has no leader") for partition in by_leader.pop(None, [])
-        }
-        for rows in await asyncio.gather(*(self._producers(node, some) for node, some in by_leader.items())):
-            found.update(rows)
-        return found
+        await self._cluster.require_topics(partition.topic for partition in wanted)
+        return await call_leaders(self._cluster, wanted, self._producers)
 
     async def _producers(
-        self, node_id: int | None, partitions: Iterable[TopicPartition]
+        self, connection: Connection, partitions: Iterable[TopicPartition]
     ) -> dict[TopicPartition, list[ActiveProducer] | KafkaError]:
         topics = [TopicRequest(name=name, partition_indexes=numbers) for name, numbers in by_topic(partitions).items()]
-        response = await self._cluster.call(
-            ApiKey.DESCRIBE_PRODUCERS, DescribeProducersRequest(topics=topics), DescribeProducersResponse, node_id
+        response = await connection.call(
+            ApiKey.DESCRIBE_PRODUCERS, DescribeProducersRequest(topics=topics), DescribeProducersResponse
         )
         return {
             TopicPartition(topic.name, row.partition_index): error_for_code(row.error_code, row.error_message)

@@ -11,10 +11,10 @@ Records are prefetched within a memory limit. The position advances when a recor
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.consumer.fetch_buffer import FetchBuffer
@@ -22,9 +22,9 @@ from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
-from ottla.client.errors import NotAssigned
+from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer
 from ottla.clock import Clock, SystemClock
@@ -33,6 +33,9 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, To
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
+
+
+T = TypeVar("T")
 
 
 class Consumer:
@@ -68,6 +71,7 @@ class Consumer:
         group: GroupSettings | str | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
+        on_retry: Callable[[KafkaError], object] | None = None,
     ) -> None:
         fetching = _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level)
         self._settings = fetching
@@ -75,16 +79,17 @@ class Consumer:
         self._subscription = Subscription()
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
         self._buffer = FetchBuffer()
-        self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer)
+        self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
         self._collector = FetchCollector(
             self._buffer,
-            self._subscription,
-            kick=self._fetcher.kick,
+            kick=self._fetcher.on_drained,
             key_deserializer=key_deserializer,
             value_deserializer=value_deserializer,
         )
         self._group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
         self._group: GroupConsumer | None = None
+        self._is_closed = False
+        self._deferred_close: asyncio.Task[None] | None = None
 
     # ---- lifecycle
 
@@ -102,10 +107,26 @@ class Consumer:
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed.
         """
-        if self._group is not None:
-            await self._group.close()
-        await self._fetcher.close()
-        await self._cluster.close()
+        self._cluster.check_loop()
+        self._is_closed = True
+        self._buffer.wake()
+        if self._group is not None and self._group.is_in_listener:
+            self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
+            return
+        await self._shut_down()
+        if self._deferred_close is not None:
+            await asyncio.wait([self._deferred_close])
+
+    async def _shut_down(self) -> None:
+        try:
+            await self.unsubscribe()
+        finally:
+            await asyncio.gather(self._fetcher.close(), self._cluster.close())
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise ClientClosed
+        self._cluster.check_loop()
 
     async def __aenter__(self) -> Self:
         try:
@@ -118,6 +139,8 @@ class Consumer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        if error is not None and not isinstance(error, SystemExit | GeneratorExit):
+            self._collector.unread_last()  # its processing was interrupted, so it must not be auto-committed
         await self.close()
 
     # ---- assignment
@@ -135,8 +158,7 @@ class Consumer:
         if self._group is not None and self._group.is_subscribed:
             raise ValueError("this consumer has subscribed; its group assigns its partitions")
         wanted = list(dict.fromkeys(partitions))
-        for name in dict.fromkeys(partition.topic for partition in wanted):
-            await self._cluster.topic(name, patience_ms=0)
+        await self._know_topics(wanted)
         for partition in wanted:
             count = len(self._cluster.topics[partition.topic].partitions)
             if not 0 <= partition.partition < count:
@@ -153,6 +175,7 @@ class Consumer:
         new = self._subscription.assign(wanted)
         for partition in before.keys() - self._subscription.states.keys():
             self._collector.forget(before[partition])
+        self._buffer.wake()
         return new
 
     async def assign_topics(self, *topics: str) -> None:
@@ -165,6 +188,7 @@ class Consumer:
             UnknownTopicOrPartition: A topic does not exist.
             ValueError: The consumer is subscribed.
         """
+        await self._cluster.load_topics(topics)
         await self.assign([partition for topic in topics for partition in await self.partitions_of(topic)])
 
     async def partitions_of(self, topic: str) -> list[TopicPartition]:
@@ -184,6 +208,7 @@ class Consumer:
 
     @property
     def assignment(self) -> Sequence[TopicPartition]:
+        """The currently assigned partitions."""
         return list(self._subscription.states)
 
     # ---- the group
@@ -201,10 +226,12 @@ class Consumer:
         Raises:
             ValueError: There is no group, neither topic nor pattern, or the protocol does not support patterns.
         """
+        self._check_open()
         await self._require_group().subscribe(topics, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
-        """Leave the group."""
+        """Auto-commit if enabled and leave the group. Pending polls raise `NotAssigned`."""
+        self._cluster.check_loop()
         if self._group is not None:
             await self._group.unsubscribe()
 
@@ -218,14 +245,36 @@ class Consumer:
             KafkaError: The coordinator rejected an offset.
             ValueError: The consumer has no group.
         """
-        await self._require_group().commit(
-            None
-            if offsets is None
-            else {
-                partition: committed if isinstance(committed, OffsetAndMetadata) else OffsetAndMetadata(committed)
-                for partition, committed in offsets.items()
-            }
-        )
+        self._collector.last_returned = None
+        await self._require_group().commit(None if offsets is None else with_metadata(offsets))
+
+    def group_metadata(self) -> GroupMetadata:
+        """Identify this consumer for `Producer.send_offsets_to_transaction`.
+
+        Returns:
+            The group id, and the member identity as of the last poll.
+
+        Raises:
+            ValueError: The consumer has no group, or auto-commit is enabled.
+        """
+        return self._require_group().metadata()
+
+    async def seek_to_committed(self) -> None:
+        """Rewind all assigned partitions to their committed offsets, for example after an aborted transaction.
+
+        A partition without a committed offset returns to where this consumer started reading it.
+
+        Raises:
+            KafkaError: The offsets could not be fetched.
+            ValueError: The consumer has no group.
+        """
+        group = self._require_group()
+        states = dict(self._subscription.states)
+        committed = await group.committed(list(states)) if states else {}
+        for partition, state in states.items():
+            self._collector.forget(state)
+            group.start_at(state, committed.get(partition))
+        self._fetcher.kick_soon()
 
     async def committed(self, *partitions: TopicPartition) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Fetch the group's committed offsets, waiting for pending transactional commits.
@@ -274,6 +323,7 @@ class Consumer:
             NotAssigned: The partition is not assigned.
             OffsetOutOfRange: The offset is negative.
         """
+        self._cluster.check_loop()
         place = offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
         if place.offset < 0:
             raise OffsetOutOfRange(f"{partition}: offset {place.offset} is negative")
@@ -317,6 +367,7 @@ class Consumer:
         self._seek_to_time(partitions, timestamp_ms)
 
     def _seek_to_time(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> None:
+        self._cluster.check_loop()
         for state in self._subscription.chosen(partitions):
             self._collector.forget(state)
             state.seek_to_time(timestamp_ms)
@@ -338,7 +389,8 @@ class Consumer:
         state = self._subscription.state(partition)
         if state.reset_timestamp_ms is None and not state.has_position:
             raise OffsetOutOfRange(f"{partition} has no position and auto_offset_reset is none; seek first")
-        while not state.has_position:
+        while not (state := self._subscription.state(partition)).has_position:
+            self._check_open()
             self._fetcher.kick_soon()
             self._buffer.raise_error_of(partition)
             await self._buffer.wait_until(None)
@@ -412,8 +464,7 @@ class Consumer:
         return {partition: result.offset for partition, result in results.items()}
 
     async def _know_topics(self, partitions: Iterable[TopicPartition]) -> None:
-        for name in {partition.topic for partition in partitions}:
-            await self._cluster.topic(name, patience_ms=0)
+        await self._cluster.require_topics(partition.topic for partition in partitions)
 
     # ---- pausing and lag
 
@@ -429,6 +480,7 @@ class Consumer:
         for state in self._subscription.chosen(partitions):
             state.is_paused = True
             self._collector.park(state)
+        self._fetcher.on_drained()
 
     def resume(self, *partitions: TopicPartition) -> None:
         """Resume paused partitions.
@@ -446,6 +498,7 @@ class Consumer:
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
+        """The paused partitions."""
         return [partition for partition, state in self._subscription.states.items() if state.is_paused]
 
     def high_watermark(self, partition: TopicPartition) -> int | None:
@@ -494,63 +547,64 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        if self._group is not None:
-            await self._group.at_poll()
-        rest = self._collector.take_rest()
-        return rest if rest is not None else await self._await_batch(timeout_ms)
+        return await self._poll(self._collector.take_batch, timeout_ms)
 
-    async def _await_batch(self, timeout_ms: int | None) -> ConsumerBatch | None:
-        group = self._group
-        if not self._subscription.states and (group is None or not group.is_subscribed):
-            raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
-        deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
-        while (batch := self._collector.take_batch()) is None:
-            if group is None:
-                if not await self._buffer.wait_until(deadline):
-                    return None
-            elif not await group.wait(self._buffer.wait_until(deadline)):
-                return None
-        return batch
+    async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
+        """Read the next record of any assigned partition.
+
+        Args:
+            timeout_ms: How long to wait; None waits indefinitely.
+            deserialize: If False, return the key and value as bytes.
+
+        Returns:
+            The record, or None on timeout.
+
+        Raises:
+            KafkaError: As for `next_batch`.
+            Exception: A deserializer's exception, with the raw record as its `consumer_record` attribute. The position
+                stays at that record; seek past it to skip it.
+        """
+        take = self._collector.take_record
+        return await self._poll(take if deserialize else lambda: take(deserialize=False), timeout_ms)
 
     async def batches(self) -> AsyncIterator[ConsumerBatch]:
-        """Iterate over batches for ever."""
-        while True:
-            batch = await self.next_batch()
-            if batch is not None:
-                yield batch
+        """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`."""
+        while (batch := await self._poll(self._collector.take_batch, None, ends_on_close=True)) is not None:
+            yield batch
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> ConsumerRecord:
-        """Return the next record, waiting for ever. Raises what `next_batch` raises."""
-        while True:
-            if self._group is not None:
-                await self._group.at_poll()
-            record = self._collector.take_record()
-            if record is not None:
-                return record
-            await self._open_batch(None)
+        """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
+        record = await self._poll(self._collector.take_record, None, ends_on_close=True)
+        if record is None:
+            raise StopAsyncIteration
+        return record
 
-    async def next_record(self, timeout_ms: int) -> ConsumerRecord | None:
-        """Return the next record, None when none came in time."""
+    async def _poll(
+        self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
+    ) -> T | None:
+        """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
+        self._cluster.check_loop()
+        self._collector.last_returned = None
+        deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
+        has_time = True
         while True:
-            if self._group is not None:
-                await self._group.at_poll()
-            record = self._collector.take_record()
-            if record is not None:
-                return record
-            if not await self._open_batch(timeout_ms):
-                return None
-
-    async def _open_batch(self, timeout_ms: int | None) -> bool:
-        """Have another batch that single records come from; False when none came in time."""
-        if not self._collector.open_parked():
-            batch = await self._await_batch(timeout_ms)
-            if batch is None:
-                return False
-            self._collector.open(batch)
-        return True
+            group = self._group
+            if group is not None and not self._is_closed:
+                await group.at_poll()
+            if self._is_closed:
+                if ends_on_close:
+                    return None
+                raise ClientClosed
+            result = take()
+            if result is not None or not has_time:
+                return result
+            if not self._subscription.states and (group is None or not group.is_subscribed):
+                raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
+            change = self._buffer.wait_until(deadline)
+            has_time = await (change if group is None else group.wait(change))
 
 
 def _with_overrides(

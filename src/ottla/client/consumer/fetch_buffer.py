@@ -88,7 +88,7 @@ class Failure(NamedTuple):
 
     @property
     def is_outdated(self) -> bool:
-        return self.seek_count != self.state.seek_count
+        return self.seek_count != self.state.seek_count or (self.error.retriable and self.state.failures == 0)
 
 
 class FetchBuffer:
@@ -153,6 +153,8 @@ class FetchBuffer:
 
     def raise_error_of(self, partition: TopicPartition) -> None:
         """Raise the oldest error of a partition, if there is one."""
+        if self._fatal_error is not None:
+            raise self._fatal_error
         for item in self._arrived:
             if isinstance(item, Failure) and item.state.partition == partition and not item.is_outdated:
                 self._arrived.remove(item)

@@ -6,33 +6,24 @@ returned batch is parked while its partition is paused and dropped on a seek.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
-from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized
+from ottla.client.consumer.subscription import PartitionState
 from ottla.client.serializers import Deserializer
-from ottla.model import TopicPartition
-from ottla.records.record import Record
 
 
 class OpenBatch:
-    """A batch of which single records are being handed out; the partition's position says how far."""
+    """A decoded batch whose records from `index` on have not been returned."""
 
-    __slots__ = ("batch", "state")
+    __slots__ = ("batch", "index", "state")
 
     def __init__(self, state: PartitionState, batch: ConsumerBatch) -> None:
         self.state = state
         self.batch = batch
-
-    def remaining(self) -> list[Record]:
-        return [record for record in self.batch.records if record.offset >= self.state.position]
-
-    def rest(self) -> ConsumerBatch | None:
-        """Return what is left as a batch of its own, None when nothing is."""
-        remaining = self.remaining()
-        return replace(self.batch, records=remaining) if remaining else None
+        self.index = 0
 
 
 class FetchCollector:
@@ -41,49 +32,76 @@ class FetchCollector:
     def __init__(
         self,
         buffer: FetchBuffer,
-        subscription: Subscription,
         *,
         kick: Callable[[], None],
         key_deserializer: Deserializer | None,
         value_deserializer: Deserializer | None,
     ) -> None:
         self._buffer = buffer
-        self._subscription = subscription
         self._kick = kick
         self._key_deserializer = key_deserializer
         self._value_deserializer = value_deserializer
         self._fetched: FetchedPartition | None = None
         self._opened: OpenBatch | None = None
         self._parked: list[OpenBatch] = []
-        self._records: Iterator[ConsumerRecord] = iter(())
-
-    # ---- batches
-
-    def take_rest(self) -> ConsumerBatch | None:
-        """Return what is left of a batch of which single records were handed out, None when nothing is."""
-        opened, self._opened = self._opened or self._unpark(), None
-        if opened is None:
-            return None
-        self._records = iter(())
-        rest = opened.rest()
-        opened.state.position = opened.batch.next_offset
-        return rest
+        self.last_returned: tuple[PartitionState, int, int] | None = None
+        """The partition, seek count and first offset of the result that the application may still be processing."""
 
     def take_batch(self) -> ConsumerBatch | None:
-        """Return the next batch that has arrived, None when there is none. Moves the position past it.
+        """Return the next batch, or the rest of a partly returned one. Raises a partition's error."""
+        opened = self._opened or self._unpark() or self._open_next()
+        if opened is None:
+            return None
+        self._opened = None
+        state, batch = opened.state, opened.batch
+        self.last_returned = (state, state.seek_count, batch.records[opened.index].offset)
+        state.position = batch.next_offset
+        return replace(batch, records=batch.records[opened.index :]) if opened.index else batch
 
-        Raises what went wrong with a partition.
-        """
+    def take_record(self, *, deserialize: bool = True) -> ConsumerRecord | None:
+        """Return the next record. If a deserializer raises, the position stays at that record."""
+        opened = self._opened = self._opened or self._unpark() or self._open_next()
+        if opened is None:
+            return None
+        state, rows = opened.state, opened.batch.records
+        row = rows[opened.index]
+        topic, partition = state.partition
+        seek_count = state.seek_count
+        record = ConsumerRecord(topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
+        if deserialize and (self._key_deserializer is not None or self._value_deserializer is not None):
+            state.position = row.offset
+            record = deserialized(record, self._key_deserializer, self._value_deserializer)
+            if state.seek_count != seek_count:  # the deserializer called seek
+                return record
+        self.last_returned = (state, seek_count, row.offset)
+        opened.index += 1
+        if opened.index < len(rows):
+            state.position = row.offset + 1
+        else:
+            state.position = opened.batch.next_offset
+            self.forget(state)
+        return record
+
+    def unread_last(self) -> None:
+        """Move the position back to `last_returned`, unless the application has moved it since."""
+        if self.last_returned is not None:
+            state, seek_count, offset = self.last_returned
+            if state.seek_count == seek_count:
+                self.forget(state)
+                state.seek(offset)
+
+    def _open_next(self) -> OpenBatch | None:
         while (fetched := self._usable_fetched()) is not None:
             records = fetched.next_records()
             state = fetched.state
-            state.position = fetched.next_offset
             if fetched.leader_epoch >= 0:
                 state.position_epoch = fetched.leader_epoch
             if records:
-                return ConsumerBatch(
+                batch = ConsumerBatch(
                     state.partition, records, fetched.next_offset, fetched.leader_epoch, state.high_watermark
                 )
+                return OpenBatch(state, batch)
+            state.position = fetched.next_offset
             self._fetched = None
             self._kick()
         return None
@@ -98,65 +116,12 @@ class FetchCollector:
         self._fetched = self._buffer.take()
         return self._fetched
 
-    # ---- single records
-
-    def take_record(self) -> ConsumerRecord | None:
-        """Return the next record of the open batch, None when all were handed out or none is open."""
-        for record in self._records:
-            assert self._opened is not None
-            self._opened.state.position = record.offset + 1
-            return record
-        return None
-
-    def open_parked(self) -> bool:
-        """Go on with a batch whose partition was paused and is no longer; False when there is none."""
-        if self._opened is not None:  # all of it was handed out; what is not for consumers is passed too
-            self._opened.state.position = self._opened.batch.next_offset
-            self._opened = None
-        opened = self._unpark()
-        if opened is None:
-            return False
-        self._hand_out(opened)
-        return True
-
-    def open(self, batch: ConsumerBatch) -> None:
-        """Make a batch the source of single records, with the position still before it."""
-        opened = OpenBatch(self._subscription.state(batch.partition), batch)
-        opened.state.position = batch.records[0].offset
-        self._hand_out(opened)
-
-    def _hand_out(self, opened: OpenBatch) -> None:
-        self._opened = opened
-        self._records = iter(self._convert(opened.batch.partition, opened.remaining()))
-
-    def _convert(self, where: TopicPartition, rows: Iterable[Record]) -> list[ConsumerRecord]:
-        topic, partition = where
-        key_of, value_of = self._key_deserializer, self._value_deserializer
-        if key_of is None and value_of is None:
-            return [
-                ConsumerRecord(topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
-                for row in rows
-            ]
-        return [
-            ConsumerRecord(
-                topic,
-                partition,
-                row.offset,
-                row.timestamp,
-                row.key if key_of is None or row.key is None else key_of(row.key),
-                row.value if value_of is None or row.value is None else value_of(row.value),
-                row.headers,
-            )
-            for row in rows
-        ]
-
     # ---- seeking and pausing
 
     def forget(self, state: PartitionState) -> None:
         """Drop a partition's decoded records. Buffered data is invalidated by `seek_count`."""
         if self._opened is not None and self._opened.state is state:
             self._opened = None
-            self._records = iter(())
         self._parked = [opened for opened in self._parked if opened.state is not state]
 
     def park(self, state: PartitionState) -> None:
@@ -164,7 +129,6 @@ class FetchCollector:
         if self._opened is not None and self._opened.state is state:
             self._parked.append(self._opened)
             self._opened = None
-            self._records = iter(())
 
     def _unpark(self) -> OpenBatch | None:
         for index, opened in enumerate(self._parked):

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.subscription import OffsetReset, PartitionState
 from ottla.client.retry import Reaction, reaction_to
-from ottla.errors import KafkaError, OffsetOutOfRange
+from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 
-MAX_FAILURES: Final = 10
-"""After so many failures of one partition in a row, the application hears of it."""
+SHORT_RETRY_SECONDS: Final = 5.0
+"""The retry time for corrupt data and deleted topics, which a failover does not explain."""
 
 
 class FetchErrors:
     """The error policy of one consumer."""
 
-    def __init__(self, cluster: Cluster, reset: OffsetReset, buffer: FetchBuffer) -> None:
+    def __init__(
+        self, cluster: Cluster, reset: OffsetReset, buffer: FetchBuffer, on_retry: Callable[[KafkaError], object] | None
+    ) -> None:
+        self._on_retry = on_retry
         self._cluster = cluster
         self._reset = reset
         self._buffer = buffer
@@ -46,10 +50,18 @@ class FetchErrors:
             state.failing_since = now
         state.failures += 1
         state.retry_at = self._retry_at(state.failures)
-        is_long = now - state.failing_since >= self._cluster.settings.api_timeout_ms / 1000
-        if reaction_to(error) is Reaction.GIVE_UP or is_long or state.failures % MAX_FAILURES == 0:
+        if now - state.failing_since >= self._retry_seconds(state, error):
             state.failing_since = now
             self._buffer.add_failure(state, error)
+        elif self._on_retry is not None:
+            asyncio.get_running_loop().call_soon(self._on_retry, error)
+
+    def _retry_seconds(self, state: PartitionState, error: KafkaError) -> float:
+        if not error.retriable:
+            return 0.0
+        seconds = self._cluster.settings.api_timeout_ms / 1000
+        is_deleted = isinstance(error, UnknownTopicOrPartition) and state.partition.topic in self._cluster.topic_errors
+        return min(seconds, SHORT_RETRY_SECONDS) if is_deleted or isinstance(error, CorruptMessage) else seconds
 
     def _retry_at(self, failures: int) -> float:
         return asyncio.get_running_loop().time() + self._cluster.retry_delay_seconds(failures)

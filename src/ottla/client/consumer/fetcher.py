@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -76,12 +76,13 @@ class Fetcher:
         settings: FetchSettings,
         reset: OffsetReset,
         buffer: FetchBuffer,
+        on_retry: Callable[[KafkaError], object] | None,
     ) -> None:
         self._cluster = cluster
         self._subscription = subscription
         self._settings = settings
         self._buffer = buffer
-        self._errors = FetchErrors(cluster, reset, buffer)
+        self._errors = FetchErrors(cluster, reset, buffer, on_retry)
         self._offsets = OffsetFetcher(cluster, subscription, settings.isolation_level, reset, buffer, self._errors)
         self._sessions: defaultdict[int, tuple[Connection | None, FetchSession]] = defaultdict(
             lambda: (None, FetchSession())
@@ -91,6 +92,7 @@ class Fetcher:
         self._wake_timer: asyncio.TimerHandle | None = None
         self._is_kicked = False
         self._is_closed = False
+        self._awaits_drain = False
 
     async def close(self) -> None:
         """Stop fetching. Brokers evict the unused fetch sessions themselves."""
@@ -112,6 +114,11 @@ class Fetcher:
             self._is_kicked = True
             asyncio.get_running_loop().call_soon(self.kick)
 
+    def on_drained(self) -> None:
+        """Resume work that waited for the application. Kicking every time would be quadratic in the partitions."""
+        if self._awaits_drain:
+            self.kick_soon()
+
     def kick(self) -> None:
         """Start pending offset lookups, and a fetch from each idle broker if the buffer has space."""
         self._is_kicked = False
@@ -121,10 +128,10 @@ class Fetcher:
         due: defaultdict[int, dict[TopicPartition, FetchPosition]] = defaultdict(dict)
         full: set[int] = set()
         next_retry: float | None = None
-        must_find = False
+        must_find = must_drain = False
         buffered_bytes = 0
         for state in self._subscription.states.values():
-            buffered_bytes += state.buffered_bytes
+            buffered_bytes += 0 if state.is_paused else state.buffered_bytes
             if state.retry_at > now:
                 next_retry = state.retry_at if next_retry is None else min(next_retry, state.retry_at)
                 continue
@@ -133,6 +140,7 @@ class Fetcher:
                 must_find = True
             elif self._offsets.must_validate(state):
                 must_find = must_find or state.is_drained
+                must_drain = True
             elif source not in self._fetching and not state.is_paused and state.has_position:
                 if state.buffered_bytes >= self._settings.max_partition_fetch_bytes:
                     full.add(source)
@@ -142,9 +150,16 @@ class Fetcher:
             self._finding_positions = self._start(self._find_positions())
         if next_retry is not None:
             self._wake_at(next_retry)
-        if buffered_bytes < self._settings.max_buffered_bytes:
-            for node_id in due.keys() - full:
-                self._fetching[node_id] = self._start(self._fetch(node_id, due[node_id]))
+        has_space = buffered_bytes < self._settings.max_buffered_bytes
+        self._awaits_drain = must_drain or bool(full) or not has_space
+        for node_id in due.keys() - full if has_space else ():
+            self._start_fetch(node_id, due[node_id])
+
+    def _start_fetch(self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition]) -> None:
+        # Captured here because the application may seek or reassign before the task starts.
+        states = {partition: self._subscription.states[partition] for partition in wanted}
+        seek_counts = {partition: state.seek_count for partition, state in states.items()}
+        self._fetching[node_id] = self._start(self._fetch(node_id, wanted, states, seek_counts))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -181,17 +196,21 @@ class Fetcher:
 
     # ---- fetching
 
-    async def _fetch(self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition]) -> None:
-        """One Fetch to one broker, and what comes of it."""
-        states = {partition: self._subscription.states[partition] for partition in wanted}
-        seek_counts = {partition: state.seek_count for partition, state in states.items()}
+    async def _fetch(
+        self,
+        node_id: int,
+        wanted: Mapping[TopicPartition, FetchPosition],
+        states: Mapping[TopicPartition, PartitionState],
+        seek_counts: Mapping[TopicPartition, int],
+    ) -> None:
+        """Send one Fetch and apply its response to the partitions that have not moved since."""
         try:
             connection = await self._cluster.connection_to(node_id, FETCH_CHANNEL)
             session = self._session(node_id, connection)
             response, names = await self._send_fetch(connection, session.plan(wanted), wanted)
             if not self._is_session_rejected(session, response):
                 for topic in response.responses:
-                    name = names.get(TopicId(topic.topic_id), topic.topic) or topic.topic
+                    name = topic.topic or names.get(TopicId(topic.topic_id), "")
                     for row in topic.partitions:
                         state = states.get(TopicPartition(name, row.partition_index))
                         if state is not None and seek_counts[state.partition] == state.seek_count:

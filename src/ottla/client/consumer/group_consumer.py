@@ -7,6 +7,7 @@ polls, which implies that it has processed the earlier records: periodically, be
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -15,13 +16,24 @@ from ottla.client.cluster import Cluster
 from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
 from ottla.client.group.classic import ClassicMembership
 from ottla.client.group.consumer import ConsumerMembership
-from ottla.client.group.coordinator import GroupLink
+from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.membership import CLASSIC, GroupSettings, Membership, PollGate, RebalanceListener
-from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
-from ottla.errors import KafkaError, OffsetOutOfRange, StaleMemberEpoch
+from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.errors import (
+    FencedMemberEpoch,
+    IllegalGeneration,
+    KafkaError,
+    OffsetOutOfRange,
+    RebalanceInProgress,
+    StaleMemberEpoch,
+    UnknownMemberId,
+)
 from ottla.model import TopicPartition
 
 _log = logging.getLogger(__name__)
+
+LEAVE_TIMEOUT_SECONDS = 5.0
+"""Leaving only speeds up the next rebalance, so it must not delay closing for long."""
 
 STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member epoch advances while it is in flight."""
@@ -49,7 +61,7 @@ class GroupConsumer:
         self._kick = kick
         self._wake = wake
         self._reset = reset
-        self._link = GroupLink(cluster, settings.group_id)
+        self._link = CoordinatorLink(cluster, settings.group_id)
         self._gate = PollGate(wake, settings.max_poll_interval_ms)
         self._listener = RebalanceListener()
         self._membership: Membership | None = None
@@ -59,6 +71,11 @@ class GroupConsumer:
         self._is_commit_due = False
         self._committing: asyncio.Task[None] | None = None
         self._committed: dict[TopicPartition, int] = {}
+        self._subscription_lock = asyncio.Lock()
+        self._commit_lock = asyncio.Lock()
+        self._listener_task: asyncio.Task[object] | None = None
+        self._listener_error: Exception | None = None
+        self._polled_as = NON_MEMBER
 
     # ---- lifecycle
 
@@ -72,7 +89,12 @@ class GroupConsumer:
             raise ValueError("nothing to subscribe to")
         if pattern is not None and self._settings.group_protocol == CLASSIC:
             raise ValueError("patterns need group_protocol='consumer'")
-        await self.unsubscribe()
+        self._reject_listener("subscribe")
+        async with self._subscription_lock:
+            await self._leave()
+            self._join(topics, pattern, listener)
+
+    def _join(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
         self._listener = listener
         self._cluster.want(topics)
         self._membership = (
@@ -85,28 +107,32 @@ class GroupConsumer:
         self._set_commit_timer()
 
     async def unsubscribe(self) -> None:
-        """Commit, tell the application, and leave."""
+        """Auto-commit, notify the listener and leave the group. Raises the listener's exception afterwards."""
+        self._reject_listener("unsubscribe")
+        async with self._subscription_lock:
+            await self._leave()
+        self._raise_listener_error()
+
+    async def _leave(self) -> None:
         membership, task = self._membership, self._task
         if membership is None or task is None:
             return
         task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        if self._commit_timer is not None:
-            self._commit_timer.cancel()
-        if self._committing is not None:
-            await asyncio.gather(self._committing, return_exceptions=True)
-        if self._failure is None:
-            await self.revoke(self.owned)
-            with suppress(KafkaError):
-                await membership.leave()
-        self._membership = self._task = self._failure = None
-
-    async def close(self) -> None:
-        """The same; nothing that goes wrong keeps a consumer from ending."""
         try:
-            await self.unsubscribe()
-        except KafkaError as error:
-            _log.warning("leaving a group failed", extra={"group": self._settings.group_id, "error": str(error)})
+            await asyncio.wait([task])
+            if self._committing is not None:
+                await self._committing
+            if self._failure is None:
+                await self.revoke(self.owned)
+            with suppress(KafkaError, TimeoutError):
+                async with asyncio.timeout(LEAVE_TIMEOUT_SECONDS):
+                    await membership.leave()
+        finally:
+            if self._commit_timer is not None:
+                self._commit_timer.cancel()
+            self._membership = self._task = self._failure = self._committing = None
+            self._is_commit_due = False
+            self._set_assignment([])
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -116,24 +142,76 @@ class GroupConsumer:
     # ---- called by the application
 
     async def at_poll(self) -> None:
-        """The application asks for records: let a rebalance happen, commit if due. Raises what ended the membership."""
+        """Let a pending rebalance or auto-commit run. Raises a listener's exception or a fatal membership error."""
         self._gate.polls += 1
-        if self._gate.is_wanted:
+        while self._gate.is_wanted or self._subscription_lock.locked():
+            self._reject_listener("poll")
             await self._gate.pass_by()
+            if self._subscription_lock.locked():
+                async with self._subscription_lock:
+                    pass
         if self._is_commit_due:
             self._commit_in_background()
+        if self._listener_error is not None:
+            self._raise_listener_error()
         if self._failure is not None:
             raise self._failure
+        if not self._settings.enable_auto_commit:
+            self._polled_as = NON_MEMBER if self._membership is None else self._membership.identity
 
-    async def wait(self, news: Awaitable[bool]) -> bool:
-        """Wait for records as the application does, which is then at the gate; returns what `news` gives."""
-        self._gate.is_waiting = True
+    async def wait(self, change: Awaitable[bool]) -> bool:
+        """Await `change` while counting as a poll in progress."""
+        self._gate.waiting += 1
         try:
-            has_news = await news
-            await self.at_poll()
-            return has_news
+            return await change
         finally:
-            self._gate.is_waiting = False
+            self._gate.waiting -= 1
+
+    def metadata(self) -> GroupMetadata:
+        """Return the identity as of the last poll.
+
+        The member may since have lost its partitions and rejoined; its new identity would defeat the fencing.
+        """
+        if self.is_subscribed and self._settings.enable_auto_commit:
+            raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
+        return GroupMetadata(self._settings.group_id, self._polled_as)
+
+    # ---- the listener
+
+    @property
+    def is_in_listener(self) -> bool:
+        """Whether the caller is a rebalance listener."""
+        return self._listener_task is not None and self._listener_task is asyncio.current_task()
+
+    def _reject_listener(self, action: str) -> None:
+        if self.is_in_listener:
+            raise RuntimeError(f"a rebalance listener cannot {action}: the call would wait for the listener itself")
+
+    async def _notify(
+        self, callback: Callable[[Sequence[TopicPartition]], object], partitions: Sequence[TopicPartition]
+    ) -> None:
+        """Run a listener method, keeping its exception for the application so that the rebalance completes."""
+        task = self._listener_task = asyncio.current_task()
+        assert task is not None
+        try:
+            result = callback(list(partitions))
+            if inspect.isawaitable(result):
+                await result
+        except (RebalanceInProgress, IllegalGeneration, UnknownMemberId, FencedMemberEpoch) as error:
+            _log.warning("a commit during a rebalance of group %s failed: %s", self._settings.group_id, error)
+        except Exception as error:
+            self._listener_error = self._listener_error or error
+        except asyncio.CancelledError:
+            if task.cancelling():
+                raise
+            self._listener_error = RuntimeError("the rebalance listener awaited a cancelled task or future")
+        finally:
+            self._listener_task = None
+
+    def _raise_listener_error(self) -> None:
+        error, self._listener_error = self._listener_error, None
+        if error is not None:
+            raise error
 
     # ---- called by the membership
 
@@ -148,8 +226,9 @@ class GroupConsumer:
                 await self.commit(self._positions(partitions))
             except KafkaError as error:
                 _log.warning("auto-commit failed", extra={"partitions": partitions, "error": str(error)})
-        if partitions:
-            await self._listener.on_revoked(partitions)
+        if partitions and self._membership is not None:
+            self._polled_as = self._membership.identity  # still the owner, so the listener may send offsets
+            await self._notify(self._listener.on_revoked, partitions)
         gone = set(partitions)
         self._set_assignment([partition for partition in self._subscription.states if partition not in gone])
 
@@ -157,34 +236,42 @@ class GroupConsumer:
         lost = self.owned
         self._set_assignment([])
         if lost:
-            await self._listener.on_lost(lost)
+            await self._notify(self._listener.on_lost, lost)
 
     async def assign(self, partitions: Sequence[TopicPartition]) -> None:
         """Add partitions, starting at their committed offsets."""
-        for topic in {partition.topic for partition in partitions}:
-            await self._cluster.topic(topic)
+        await self._cluster.require_topics((partition.topic for partition in partitions), patience_ms=None)
         committed = await self.committed(partitions) if partitions else {}
-        default = self._reset.timestamp_ms()
         for state in self._set_assignment([*self._subscription.states, *partitions]):
-            known = committed.get(state.partition)
-            if known is not None:
-                self._committed[state.partition] = known.offset
-                state.seek(known.offset, known.leader_epoch)
-            elif default is not None:
-                state.seek_to_time(default)
-            else:
-                group_id = self._settings.group_id
-                raise OffsetOutOfRange(
-                    f"group {group_id} has no offset for {state.partition} and auto_offset_reset is none"
-                )
-        await self._listener.on_assigned(partitions)
+            self.start_at(state, committed.get(state.partition))
+        await self._notify(self._listener.on_assigned, partitions)
         self._kick()
+
+    def start_at(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
+        """Seek to a committed offset, or apply `auto_offset_reset` if there is none."""
+        self._committed.pop(state.partition, None)
+        if committed is not None:
+            self._committed[state.partition] = committed.offset
+            state.seek(committed.offset, committed.leader_epoch)
+        elif state.initial_offset is not None:
+            state.seek(state.initial_offset)  # resolving "latest" again would skip the records read since
+        elif (default := self._reset.timestamp_ms()) is not None:
+            state.seek_to_time(default)
+        else:
+            raise OffsetOutOfRange(
+                f"group {self._settings.group_id} has no offset for {state.partition} and auto_offset_reset is none"
+            )
 
     # ---- offsets
 
     async def commit(self, offsets: Mapping[TopicPartition, OffsetAndMetadata] | None = None) -> None:
         """Commit these offsets, or all positions. Raises the first partition error."""
         wanted = self._positions(list(self._subscription.states)) if offsets is None else offsets
+        self._cluster.check_open()
+        async with self._commit_lock:  # a retried commit must not overwrite a later one
+            await self._commit_with_retries(wanted)
+
+    async def _commit_with_retries(self, wanted: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         for attempt in range(STALE_EPOCH_ATTEMPTS):
             results = await self._commit_once(wanted)
             errors = {partition: error for partition, error in results.items() if error is not None}
@@ -232,7 +319,7 @@ class GroupConsumer:
     def _commit_soon(self) -> None:
         """Commit at the next poll, or now if a poll is waiting."""
         self._is_commit_due = True
-        if self._gate.is_waiting:
+        if self._gate.waiting:
             self._commit_in_background()
 
     def _commit_in_background(self) -> None:

@@ -6,18 +6,20 @@ position means that the log was truncated: the consumer resumes at the divergent
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import NamedTuple
+from functools import partial
+from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
+from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
 from ottla.client.errors import LogTruncated
+from ottla.client.leaders import call_leaders, no_leader_error
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
-from ottla.errors import KafkaError, LeaderNotAvailable, UnknownServerError, UnsupportedVersion, error_for_code
+from ottla.errors import KafkaError, UnsupportedVersion, error_for_code
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_for_leader_epoch import (
@@ -26,6 +28,9 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+
+NO_RETRY: Final = 0.0
+"""A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""
 
 
 class EpochEnd(NamedTuple):
@@ -40,36 +45,29 @@ EpochEnds = dict[TopicPartition, "EpochEnd | KafkaError"]
 
 async def find_epoch_ends(cluster: Cluster, epochs: Mapping[TopicPartition, int]) -> EpochEnds:
     """Return the end of each partition's leader epoch, or an error. Does not retry."""
-    by_leader: defaultdict[int | None, dict[TopicPartition, int]] = defaultdict(dict)
-    for partition, epoch in epochs.items():
-        by_leader[cluster.leader_of(partition)][partition] = epoch
-    ends: EpochEnds = {
-        partition: LeaderNotAvailable(f"{partition} has no leader") for partition in by_leader.pop(None, ())
-    }
-    asked = [_request_epoch_ends(cluster, node_id, rows) for node_id, rows in by_leader.items() if node_id is not None]
-    for rows in await asyncio.gather(*asked):
-        ends.update(rows)
-    return ends
+    leader_epochs = {partition: cluster.leader_epoch_of(partition) for partition in epochs}
+    return await call_leaders(cluster, epochs, partial(_request_epoch_ends, epochs, leader_epochs), NO_RETRY)
 
 
-async def _request_epoch_ends(cluster: Cluster, node_id: int, epochs: Mapping[TopicPartition, int]) -> EpochEnds:
+async def _request_epoch_ends(
+    epochs: Mapping[TopicPartition, int],
+    leader_epochs: Mapping[TopicPartition, int],
+    connection: Connection,
+    partitions: list[TopicPartition],
+) -> EpochEnds:
     topics: defaultdict[str, list[OffsetForLeaderPartition]] = defaultdict(list)
-    for partition, epoch in epochs.items():
+    for partition in partitions:
         topics[partition.topic].append(
             OffsetForLeaderPartition(
                 partition=partition.partition,
-                current_leader_epoch=cluster.leader_epoch_of(partition),
-                leader_epoch=epoch,
+                current_leader_epoch=leader_epochs[partition],
+                leader_epoch=epochs[partition],
             )
         )
     request = OffsetForLeaderEpochRequest(
         replica_id=-1, topics=[OffsetForLeaderTopic(topic=name, partitions=rows) for name, rows in topics.items()]
     )
-    try:
-        connection = await cluster.connection_to(node_id)
-        response = await connection.call(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, OffsetForLeaderEpochResponse)
-    except KafkaError as error:
-        return dict.fromkeys(epochs, error)
+    response = await connection.call(ApiKey.OFFSET_FOR_LEADER_EPOCH, request, OffsetForLeaderEpochResponse)
     return {
         TopicPartition(topic.topic, row.partition): error_for_code(row.error_code)
         or EpochEnd(row.leader_epoch, row.end_offset)
@@ -111,21 +109,21 @@ class OffsetFetcher:
             if any(self._cluster.leader_of(partition) is None for partition in self._subscription.states):
                 self._cluster.want(topics)
                 await self._cluster.refresh()
-            results = await list_offsets(self._cluster, timestamps, self._isolation_level)
+            results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
             for state in states:
                 if state.seek_count == asked[state.partition]:
                     self._apply_position(state, results[state.partition], timestamps[state.partition])
             await self._validate()
             for state in self._subscription.states.values():
                 if self._cluster.leader_of(state.partition) is None:
-                    self._errors.fail(state, LeaderNotAvailable(f"{state.partition} has no leader"))
+                    self._errors.fail(state, no_leader_error(self._cluster, state.partition))
         except KafkaError as error:
             for state in self._subscription.states.values():
                 self._errors.fail(state, error)
 
     def _apply_position(self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, asked_ms: int) -> None:
         if isinstance(result, KafkaError):
-            self._errors.fail(state, result)
+            self._errors.take(state, result)
         elif result.offset < 0:  # no record is late enough
             assert asked_ms != LATEST_TIMESTAMP
             state.seek_to_time(LATEST_TIMESTAMP)
@@ -147,8 +145,7 @@ class OffsetFetcher:
         for state in states:
             seek_count, leader_epoch = asked[state.partition]
             if state.seek_count == seek_count:
-                missing = UnknownServerError("missing from the OffsetForLeaderEpoch response")
-                self._apply_epoch_end(state, ends.get(state.partition, missing), leader_epoch)
+                self._apply_epoch_end(state, ends[state.partition], leader_epoch)
 
     def _apply_epoch_end(self, state: PartitionState, end: EpochEnd | KafkaError, leader_epoch: int) -> None:
         """Accept the position, or handle truncation as Kafka's consumer does."""

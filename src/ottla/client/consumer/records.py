@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from ottla.client.serializers import Deserializer
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
@@ -34,3 +35,20 @@ class ConsumerBatch:
     next_offset: int
     leader_epoch: int
     high_watermark: int
+
+
+def deserialized(
+    record: ConsumerRecord, key_deserializer: Deserializer | None, value_deserializer: Deserializer | None
+) -> ConsumerRecord:
+    """Apply deserializers. An exception keeps its type and gains the raw record as `consumer_record`."""
+    topic, partition, offset, timestamp_ms, key, value, headers = record
+    try:
+        if key is not None and key_deserializer is not None:
+            key = key_deserializer(key)
+        if value is not None and value_deserializer is not None:
+            value = value_deserializer(value)
+    except Exception as error:
+        vars(error)["consumer_record"] = record
+        error.add_note(f"while deserializing offset {offset} of {topic}-{partition}; seek to {offset + 1} to skip it")
+        raise
+    return ConsumerRecord(topic, partition, offset, timestamp_ms, key, value, headers)

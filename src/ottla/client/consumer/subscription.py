@@ -35,6 +35,7 @@ class PartitionState:
         "failures",
         "fetch_offset",
         "high_watermark",
+        "initial_offset",
         "is_paused",
         "last_stable_offset",
         "leader_epoch",
@@ -54,6 +55,8 @@ class PartitionState:
         self.position = NO_OFFSET
         self.fetch_offset = NO_OFFSET
         self.reset_timestamp_ms: int | None = None
+        self.initial_offset: int | None = None
+        """The first position after the partition was assigned."""
         self.seek_count = 0
         self.is_paused = False
         self.leader_epoch = NO_LEADER_EPOCH
@@ -73,6 +76,8 @@ class PartitionState:
     def seek(self, offset: int, leader_epoch: int = NO_LEADER_EPOCH) -> None:
         """Set the position and invalidate fetched data. `leader_epoch` is that of the preceding record."""
         self.position = self.fetch_offset = offset
+        if self.initial_offset is None and offset != NO_OFFSET:
+            self.initial_offset = offset
         self.position_epoch = leader_epoch
         self.leader_epoch = NO_LEADER_EPOCH
         self.reset_timestamp_ms = None

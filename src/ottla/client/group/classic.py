@@ -7,15 +7,16 @@ then rejoin so that these can be reassigned.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, GroupMember, is_cooperative
-from ottla.client.group.coordinator import GROUP_CHANNEL, GroupLink
+from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import Assigner, GroupSettings, PollGate
 from ottla.client.group.offsets import MemberIdentity
+from ottla.client.metadata import by_topic
 from ottla.errors import (
     FencedInstanceId,
     IllegalGeneration,
@@ -64,7 +65,7 @@ class ClassicMembership:
     """A member of a classic group."""
 
     def __init__(
-        self, link: GroupLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
+        self, link: CoordinatorLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
     ) -> None:
         self._link = link
         self._settings = settings
@@ -113,11 +114,11 @@ class ClassicMembership:
         version = connection.version_for(ApiKey.LEAVE_GROUP)
         request = (
             LeaveGroupRequest(
-                group_id=self._link.group_id,
+                group_id=self._link.key,
                 members=[LeavingMember(member_id=self._member_id, reason="the consumer is being closed")],
             )
             if version >= SEVERAL_MEMBERS_FROM
-            else LeaveGroupRequest(group_id=self._link.group_id, member_id=self._member_id)
+            else LeaveGroupRequest(group_id=self._link.key, member_id=self._member_id)
         )
         response = await connection.send(ApiKey.LEAVE_GROUP, request, version)
         assert isinstance(response, LeaveGroupResponse)
@@ -128,13 +129,14 @@ class ClassicMembership:
         while True:
             await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
             if self._gate.is_overdue:
-                await self.leave()
+                with suppress(KafkaError):
+                    await self.leave()
                 await self._gate.await_poll()
                 raise UnknownMemberId("the application did not ask for records within max_poll_interval_ms")
             if self._is_leader and self._counts != self._known_counts():
                 return
             request = HeartbeatRequest(
-                group_id=self._link.group_id,
+                group_id=self._link.key,
                 generation_id=self._generation_id,
                 member_id=self._member_id,
                 group_instance_id=self._settings.group_instance_id,
@@ -159,7 +161,7 @@ class ClassicMembership:
             assignments = await self._assign(joined.protocol_name or "", joined.members)
         connection = await self._link.connection(GROUP_CHANNEL)
         request = SyncGroupRequest(
-            group_id=self._link.group_id,
+            group_id=self._link.key,
             generation_id=self._generation_id,
             member_id=self._member_id,
             group_instance_id=self._settings.group_instance_id,
@@ -179,7 +181,7 @@ class ClassicMembership:
         while True:
             connection = await self._link.connection(GROUP_CHANNEL)
             request = JoinGroupRequest(
-                group_id=self._link.group_id,
+                group_id=self._link.key,
                 session_timeout_ms=self._settings.session_timeout_ms,
                 rebalance_timeout_ms=self._settings.max_poll_interval_ms,
                 member_id=self._member_id,
@@ -206,7 +208,7 @@ class ClassicMembership:
             topics=list(self._topics),
             owned_partitions=[
                 ConsumerProtocolSubscriptionTopicPartition(topic=topic, partitions=numbers)
-                for topic, numbers in _by_topic(owned).items()
+                for topic, numbers in by_topic(sorted(owned)).items()
             ],
             generation_id=self._generation_id,
         )
@@ -269,7 +271,7 @@ def _read_member(row: JoinGroupResponseMember) -> GroupMember:
 def _encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
     topics = [
         ConsumerProtocolAssignmentTopicPartition(topic=topic, partitions=numbers)
-        for topic, numbers in _by_topic(partitions).items()
+        for topic, numbers in by_topic(sorted(partitions)).items()
     ]
     return encode_versioned(ConsumerProtocolAssignment(assigned_partitions=topics), ASSIGNMENT_VERSION)
 
@@ -282,10 +284,3 @@ def _decode_assignment(data: bytes) -> list[TopicPartition]:
     except DecodeError as error:
         raise InconsistentGroupProtocol(f"the group leader's assignment cannot be read: {error}") from error
     return [TopicPartition(topic.topic, number) for topic in assigned for number in topic.partitions]
-
-
-def _by_topic(partitions: Iterable[TopicPartition]) -> Mapping[str, list[int]]:
-    topics: defaultdict[str, list[int]] = defaultdict(list)
-    for partition in sorted(partitions):
-        topics[partition.topic].append(partition.partition)
-    return topics

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 from uuid import uuid4
 
 from ottla.client.errors import raise_error
-from ottla.client.group.coordinator import GROUP_CHANNEL, GroupLink
+from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import Assigner, GroupSettings, PollGate
 from ottla.client.group.offsets import MemberIdentity
 from ottla.errors import (
@@ -42,7 +43,7 @@ class ConsumerMembership:
 
     def __init__(
         self,
-        link: GroupLink,
+        link: CoordinatorLink,
         settings: GroupSettings,
         topics: Sequence[str],
         pattern: str | None,
@@ -90,7 +91,8 @@ class ConsumerMembership:
             if not has_changed:
                 await asyncio.sleep(self._interval_ms / 1000)
                 if self._gate.is_overdue:
-                    await self._leave(LEAVE_EPOCH)
+                    with suppress(KafkaError):
+                        await self._leave(LEAVE_EPOCH)
                     await self._gate.await_poll()
                     await self._rejoin()
 
@@ -101,7 +103,7 @@ class ConsumerMembership:
         if self._epoch > JOIN_EPOCH:
             connection = await self._link.connection(GROUP_CHANNEL)
             request = ConsumerGroupHeartbeatRequest(
-                group_id=self._link.group_id,
+                group_id=self._link.key,
                 member_id=self._member_id,
                 member_epoch=epoch,
                 instance_id=self._settings.group_instance_id,
@@ -125,7 +127,7 @@ class ConsumerMembership:
         is_complete = self._needs_full_request
         owned = [] if self._epoch == JOIN_EPOCH else sorted(self._assigner.owned)
         request = ConsumerGroupHeartbeatRequest(
-            group_id=self._link.group_id,
+            group_id=self._link.key,
             member_id=self._member_id,
             member_epoch=self._epoch,
             instance_id=self._settings.group_instance_id,
@@ -187,13 +189,14 @@ class ConsumerMembership:
     async def _send_keepalive(self) -> None:
         connection = await self._link.connection(GROUP_CHANNEL)
         request = ConsumerGroupHeartbeatRequest(
-            group_id=self._link.group_id,
+            group_id=self._link.key,
             member_id=self._member_id,
             member_epoch=self._epoch,
             instance_id=self._settings.group_instance_id,
         )
         response = await connection.call(ApiKey.CONSUMER_GROUP_HEARTBEAT, request, ConsumerGroupHeartbeatResponse)
         raise_error(response.error_code)
+        self._epoch = response.member_epoch
         if response.assignment is not None:
             self._target = await self._resolve_names(response.assignment.topic_partitions)
 

@@ -4,38 +4,48 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from operator import attrgetter
+from typing import Final, TypeVar
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import (
+    ConcurrentTransactions,
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
     KafkaError,
     NetworkException,
     NotCoordinator,
+    error_for_code,
 )
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 
 _log = logging.getLogger(__name__)
 
+M = TypeVar("M", bound=Message)
+
 GROUP: Final = 0
+TRANSACTION: Final = 1
 BATCHED_KEYS_FROM: Final = 4
 GROUP_CHANNEL: Final = "group"
+"""A separate connection for membership requests, since JoinGroup can block it for minutes."""
 LONG_ATTEMPTS: Final = 8
 """A coordinator failover normally needs fewer attempts; more are logged."""
 
 
-class GroupLink:
+class CoordinatorLink:
     """The route to the coordinator of one key."""
 
-    def __init__(self, cluster: Cluster, group_id: str) -> None:
+    def __init__(self, cluster: Cluster, key: str, key_type: int = GROUP) -> None:
         self.cluster = cluster
-        self.group_id = group_id
+        self.key = key
+        self._key_type = key_type
         self._node_id: int | None = None
 
     def forget(self) -> None:
@@ -62,13 +72,40 @@ class GroupLink:
                     with suppress(KafkaError):
                         await self.cluster.refresh()
 
+    async def call(
+        self,
+        api_key: ApiKey,
+        request: Message,
+        response_type: type[M],
+        error_code: Callable[[M], int] = attrgetter("error_code"),
+        at_most: int | None = None,
+    ) -> M:
+        """Send a request, in version `at_most` or lower, until the response's `error_code` is not retriable.
+
+        Raises the last retriable error after the API timeout.
+        """
+        deadline = self.cluster.deadline()
+        attempt = 0
+        while True:
+            connection = await self.connection(deadline=deadline)
+            try:
+                response = await connection.send(api_key, request, connection.version_for(api_key, at_most))
+                assert isinstance(response, response_type)
+                error = error_for_code(error_code(response))
+                if error is None or not error.retriable:
+                    return response
+            except NetworkException as lost:
+                error = lost
+            attempt += 1
+            await self.pause_after(error, attempt, deadline)
+
     async def _find(self) -> int:
         connection = await self.cluster.any_connection()
         version = connection.version_for(ApiKey.FIND_COORDINATOR)
         request = (
-            FindCoordinatorRequest(key_type=GROUP, coordinator_keys=[self.group_id])
+            FindCoordinatorRequest(key_type=self._key_type, coordinator_keys=[self.key])
             if version >= BATCHED_KEYS_FROM
-            else FindCoordinatorRequest(key=self.group_id, key_type=GROUP)
+            else FindCoordinatorRequest(key=self.key, key_type=self._key_type)
         )
         response = await connection.send(ApiKey.FIND_COORDINATOR, request, version, None)
         assert isinstance(response, FindCoordinatorResponse)
@@ -92,10 +129,10 @@ class GroupLink:
         is_transient = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
         should_warn = isinstance(error, NetworkException) or (is_transient and attempt >= LONG_ATTEMPTS)
         if deadline is None and should_warn and attempt.bit_count() == 1:
-            _log.warning("group %s cannot be reached, retrying: %s", self.group_id, error)
+            _log.warning("group %s cannot be reached, retrying: %s", self.key, error)
         if not is_transient and reaction_to(error) is Reaction.GIVE_UP:
             raise error
         if deadline is not None:
-            await self.cluster.pause(attempt, deadline, error)
+            await self.cluster.pause(attempt, deadline, error, is_brief=isinstance(error, ConcurrentTransactions))
         else:
             await asyncio.sleep(self.cluster.retry_delay_seconds(attempt))

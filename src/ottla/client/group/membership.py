@@ -115,7 +115,7 @@ class PollGate:
         """`wake` makes pending polls pass the gate."""
         self.polls = 0
         """The number of polls so far."""
-        self.is_waiting = False
+        self.waiting = 0
         """The number of polls that are waiting for records."""
         self._wake = wake
         self._max_poll_seconds = max_poll_interval_ms / 1000
@@ -127,13 +127,13 @@ class PollGate:
     @property
     def is_wanted(self) -> bool:
         """Whether a poll must call `pass_by` before returning records."""
-        return self._passage is not None or self._arrival is not None
+        return self._passage is not None or (self._arrival is not None and not self._arrival.done())
 
     @property
     def is_overdue(self) -> bool:
         """Whether `max_poll_interval_ms` has passed without a poll. Must be checked regularly."""
         now = asyncio.get_running_loop().time()
-        if self.is_waiting or self.polls != self._seen_polls:
+        if self.waiting or self.polls != self._seen_polls:
             self._seen_polls, self._seen_at = self.polls, now
         return now - self._seen_at > self._max_poll_seconds
 

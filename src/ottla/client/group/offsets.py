@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.group.coordinator import GroupLink
+from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import KafkaError, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition, error_for_code
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -27,6 +27,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchResponse,
 )
 
+REQUIRE_STABLE_FROM: Final = 7
 BATCHED_GROUPS_FROM: Final = 8
 TOPIC_IDS_FROM: Final = 10
 
@@ -59,8 +60,23 @@ NON_MEMBER: Final = MemberIdentity()
 CommitResults = dict[TopicPartition, "KafkaError | None"]
 
 
+class GroupMetadata(NamedTuple):
+    """A consumer's group and member identity, by which the coordinator fences transactional commits (KIP-447)."""
+
+    group_id: str
+    member: MemberIdentity = NON_MEMBER
+
+
+def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Wrap plain offsets in `OffsetAndMetadata`."""
+    return {
+        partition: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
+        for partition, offset in offsets.items()
+    }
+
+
 async def commit_offsets(
-    link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NON_MEMBER
+    link: CoordinatorLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NON_MEMBER
 ) -> CommitResults:
     """Commit offsets and return each partition's error or None. Raises errors of the whole request."""
     if not offsets:
@@ -71,7 +87,7 @@ async def commit_offsets(
         try:
             results = await _commit_once(link, offsets, identity, deadline)
             failed = next((result for result in results.values() if result is not None and result.retriable), None)
-            if failed is None or isinstance(failed, UnknownTopicOrPartition):
+            if failed is None or isinstance(failed, UnknownTopicOrPartition | UnknownTopicId):
                 return results
             error: KafkaError = failed
         except KafkaError as raised:
@@ -81,7 +97,10 @@ async def commit_offsets(
 
 
 async def _commit_once(
-    link: GroupLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity, deadline: float
+    link: CoordinatorLink,
+    offsets: Mapping[TopicPartition, OffsetAndMetadata],
+    identity: MemberIdentity,
+    deadline: float,
 ) -> CommitResults:
     connection = await link.connection(deadline=deadline)
     version = connection.version_for(ApiKey.OFFSET_COMMIT)
@@ -97,7 +116,7 @@ async def _commit_once(
             )
         )
     request = OffsetCommitRequest(
-        group_id=link.group_id,
+        group_id=link.key,
         generation_id_or_member_epoch=identity.epoch,
         member_id=identity.member_id,
         group_instance_id=identity.instance_id,
@@ -117,7 +136,7 @@ async def _commit_once(
 
 
 async def fetch_committed(
-    link: GroupLink,
+    link: CoordinatorLink,
     partitions: Iterable[TopicPartition] | None,
     identity: MemberIdentity = NON_MEMBER,
     *,
@@ -141,7 +160,7 @@ async def fetch_committed(
 
 
 async def _fetch_once(
-    link: GroupLink,
+    link: CoordinatorLink,
     partitions: list[TopicPartition] | None,
     identity: MemberIdentity,
     deadline: float,
@@ -158,7 +177,7 @@ async def _fetch_once(
     version = min(version, TOPIC_IDS_FROM - (partitions is None or not is_by_id))
     if version >= BATCHED_GROUPS_FROM:
         group = OffsetFetchRequestGroup(
-            group_id=link.group_id,
+            group_id=link.key,
             member_id=identity.member_id or None,
             member_epoch=identity.epoch,
             topics=None
@@ -171,7 +190,8 @@ async def _fetch_once(
         request = OffsetFetchRequest(groups=[group], require_stable=require_stable)
     else:
         rows = [OffsetFetchRequestTopic(name=name, partition_indexes=numbers) for name, numbers in topics.items()]
-        request = OffsetFetchRequest(group_id=link.group_id, topics=None if partitions is None else rows)
+        request = OffsetFetchRequest(group_id=link.key, topics=None if partitions is None else rows)
+        request.require_stable = require_stable and version >= REQUIRE_STABLE_FROM
     response = await connection.send(ApiKey.OFFSET_FETCH, request, version, None)
     assert isinstance(response, OffsetFetchResponse)
     return _read(response, {topic_id: name for name, topic_id in ids.items()})
@@ -209,10 +229,7 @@ async def _topic_ids(cluster: Cluster, names: Iterable[str], version: int) -> di
     """Return the known topic ids, or none if this version uses names."""
     if version < TOPIC_IDS_FROM:
         return {}
-    missing = [name for name in names if name not in cluster.topics]
-    if missing:
-        cluster.want(missing)
-        await cluster.refresh()
+    await cluster.load_topics(names)
     known = {name: topic for name in names if (topic := cluster.topics.get(name)) is not None}
     return {name: topic.topic_id for name, topic in known.items() if topic.topic_id != ZERO_TOPIC_ID}
 

@@ -43,7 +43,7 @@ class Accumulator:
         self._free_bytes = settings.buffer_memory
         self._lingering: deque[tuple[float, ProducerBatch]] = deque()
         self._linger_timer: asyncio.TimerHandle | asyncio.Handle | None = None
-        self._blocked: deque[asyncio.Future[None]] = deque()
+        self._memory_released = asyncio.Event()
         self._unsettled: dict[ProducerBatch, None] = {}
         self._refusal: KafkaError | None = None
         self.delivered_count = 0
@@ -69,12 +69,14 @@ class Accumulator:
     def refuse(self, error: KafkaError) -> None:
         """Make all further appends raise `error`, including those blocked on memory."""
         self._refusal = error
-        self._wake_blocked()
+        self._memory_released.set()
 
     def append(
         self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
     ) -> Delivery | None:
         """Append a record, or return None if the buffer is full. Raises `MessageTooLarge`."""
+        if self._refusal is not None:
+            raise self._refusal.with_traceback(None)  # or the traceback would grow with every call
         size_bytes = max_record_bytes(key, value, headers)
         batch = queue.open
         if batch is None or batch.size_bytes + size_bytes > self._settings.batch_size:
@@ -88,8 +90,6 @@ class Accumulator:
 
     def _next_batch(self, queue: PartitionQueue, record_bytes: int) -> ProducerBatch | None:
         settings = self._settings
-        if self._refusal is not None:
-            raise self._refusal.with_traceback(None)  # not with all those it was raised with before
         if HEADER_BYTES + record_bytes > settings.max_request_size:
             raise MessageTooLarge(
                 f"{queue.partition}: a record of about {record_bytes} bytes exceeds max.request.size, "
@@ -113,17 +113,13 @@ class Accumulator:
 
     async def wait_for_memory(self) -> None:
         """Wait until a batch releases its memory."""
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._blocked.append(waiter)
-        try:
-            await waiter
-        finally:
-            if waiter in self._blocked:
-                self._blocked.remove(waiter)
+        self._memory_released.clear()
+        await self._memory_released.wait()
 
     def flush(self) -> None:
         """Make everything due."""
-        for batch in self._unsettled:
+        while self._lingering:
+            batch = self._lingering.popleft()[1]
             queue = batch.queue
             if queue.open is batch:
                 queue.is_due = True
@@ -161,13 +157,7 @@ class Accumulator:
             partition = batch.queue.partition
             self.written[partition] = self.written.get(partition, NOTHING_WRITTEN).and_batch(batch, result)
             batch.done.set_result(result)
-        self._wake_blocked()
-
-    def _wake_blocked(self) -> None:
-        while self._blocked:
-            waiter = self._blocked.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
+        self._memory_released.set()
 
     def mark_due(self, queue: PartitionQueue) -> None:
         """Notify the sender that the partition has a batch to send."""

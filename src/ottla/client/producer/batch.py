@@ -72,14 +72,21 @@ class Delivery:
         self._timestamp_ms = timestamp_ms
 
     def __await__(self) -> Generator[Any, None, RecordMetadata]:
-        while not (batch := self._find()[0]).done.done():
-            batch.is_watched = True
-            with suppress(KafkaError):  # the record may have an error of its own
-                yield from asyncio.shield(batch.done).__await__()  # cancelling a waiter must not cancel the batch
-        return self.result()
+        while True:
+            batch, index = self._find()
+            batch.awaited.add(index)
+            if batch.done.done():
+                return self.result()
+            try:
+                with suppress(KafkaError):  # the record may have an error of its own
+                    yield from asyncio.shield(batch.done).__await__()
+            except asyncio.CancelledError:
+                batch.awaited.discard(index)
+                raise
 
     @property
     def is_done(self) -> bool:
+        """Whether the record was acknowledged or has failed."""
         return self._find()[0].done.done()
 
     def result(self) -> RecordMetadata:
@@ -93,7 +100,6 @@ class Delivery:
             asyncio.InvalidStateError: The delivery is not done yet.
         """
         batch, index = self._find()
-        batch.is_watched = True
         if batch.record_errors is not None and index in batch.record_errors:
             raise batch.record_errors[index]
         base_offset = batch.done.result()
@@ -137,13 +143,13 @@ class ProducerBatch:
 
     __slots__ = (
         "attempts",
+        "awaited",
         "base_sequence",
         "builder",
         "count",
         "data",
         "deadline",
         "done",
-        "is_watched",
         "log_append_time_ms",
         "parts",
         "queue",
@@ -164,11 +170,28 @@ class ProducerBatch:
         self.attempts = 0
         self.base_sequence = NO_SEQUENCE
         self.log_append_time_ms = NO_TIMESTAMP_MS
-        self.is_watched = False
+        self.awaited: set[int] = set()
+        """Indexes of the records whose `Delivery` is or was awaited."""
         self.data: bytes | None = None
         self.rank: tuple[int, ...] = ()
         self.parts: tuple[ProducerBatch, ...] = ()
         self.record_errors: Mapping[int, KafkaError] | None = None
+
+    @property
+    def error(self) -> KafkaError | None:
+        """The cause of a completed batch's failure, or None if it succeeded."""
+        error = next(iter(self.record_errors.values())) if self.record_errors else self.done.exception()
+        assert error is None or isinstance(error, KafkaError)
+        return error
+
+    @property
+    def unreported_error(self) -> KafkaError | None:
+        """Like `error`, but None if every record was awaited."""
+        return self.error if len(self.awaited) < self.count else None
+
+    def release_records(self) -> None:
+        """Free the records of a completed batch."""
+        self.builder, self.data = BatchBuilder(), None
 
     def seal(self, producer_id: int, producer_epoch: int, base_sequence: int) -> bytes:
         """Return the encoded batch with this producer id, epoch and sequence."""
@@ -207,13 +230,12 @@ class ProducerBatch:
         return first, second
 
     def _part(self, records: Sequence[Record], reserved_bytes: int, codec: Codec, level: int | None) -> ProducerBatch:
-        builder = BatchBuilder(codec=codec, level=level)
+        builder = BatchBuilder(codec=codec, level=level, is_transactional=self.builder.is_transactional)
         part = ProducerBatch(self.queue, builder, reserved_bytes, self.deadline)
         for record in records:
             builder.append(record.timestamp, record.key, record.value, record.headers)
             part.size_bytes += max_record_bytes(record.key, record.value, record.headers)
         part.count = len(records)
-        part.is_watched = self.is_watched
         return part
 
 

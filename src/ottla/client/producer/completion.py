@@ -34,13 +34,13 @@ class BatchCompletion:
         sequencing: Sequencing,
         *,
         refresh: Callable[[], None],
-        on_unseen: Callable[[KafkaError], None],
+        on_failure: Callable[[ProducerBatch], None],
     ) -> None:
         self._cluster = cluster
         self._accumulator = accumulator
         self._sequencing = sequencing
         self._refresh = refresh
-        self._on_unseen = on_unseen
+        self._on_failure = on_failure
 
     # ---- batches that were in flight
 
@@ -89,6 +89,8 @@ class BatchCompletion:
     def _can_retry(self, batch: ProducerBatch, error: KafkaError) -> bool:
         """Return whether to retry, and record a sequence mismatch with the broker."""
         queue = batch.queue
+        if self._sequencing.is_transactional:
+            return error.retriable or (isinstance(error, OutOfOrderSequenceNumber) and queue.has_sent_before(batch))
         if isinstance(error, OutOfOrderSequenceNumber) and batch.base_sequence != NO_SEQUENCE:
             if not queue.has_sent_before(batch):  # otherwise the earlier batch explains the gap
                 queue.has_sequence_gap = True
@@ -131,7 +133,12 @@ class BatchCompletion:
     def give_up_all(self, error: KafkaError) -> None:
         """Fail all batches and reject new records."""
         self._accumulator.refuse(error)
+        self.fail_all(error)
+
+    def fail_all(self, error: KafkaError) -> None:
+        """Fail all incomplete batches. Those in flight stay tracked until their response."""
         for batch in self._accumulator.unsettled:
+            batch.queue.remove(batch)
             self._settle(batch, error)
         self._accumulator.due.clear()
 
@@ -147,8 +154,8 @@ class BatchCompletion:
         record_errors: Mapping[int, KafkaError] | None = None,
     ) -> None:
         self._accumulator.settle(batch, result, record_errors)
-        if isinstance(result, KafkaError) and not batch.is_watched:
-            self._on_unseen(next(iter(record_errors.values())) if record_errors else result)
+        if isinstance(result, KafkaError):
+            self._on_failure(batch)
 
 
 def errors_of_records(

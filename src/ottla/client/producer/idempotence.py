@@ -18,7 +18,8 @@ MAX_EPOCH: Final = 2**15 - 1
 class Sequencing:
     """Assigns sequence numbers to batches if idempotence is enabled."""
 
-    def __init__(self, *, is_idempotent: bool) -> None:
+    def __init__(self, *, is_idempotent: bool, is_transactional: bool = False) -> None:
+        self.is_transactional = is_transactional
         self._is_idempotent = is_idempotent
         self._producer_id = NO_PRODUCER_ID
         self._producer_epoch = NO_PRODUCER_EPOCH
@@ -26,7 +27,7 @@ class Sequencing:
     @property
     def needs_id(self) -> bool:
         """Whether a producer id must be requested before sending."""
-        return self._is_idempotent and self._producer_id == NO_PRODUCER_ID
+        return self._is_idempotent and not self.is_transactional and self._producer_id == NO_PRODUCER_ID
 
     def identify(self, producer_id: int, producer_epoch: int) -> None:
         """Use the id and epoch assigned by the cluster."""
@@ -40,17 +41,20 @@ class Sequencing:
             return batch.data
         queue = batch.queue
         if (queue.producer_id, queue.producer_epoch) != (self._producer_id, self._producer_epoch) and (
-            queue.has_sequence_gap or queue.producer_id == NO_PRODUCER_ID
+            self.is_transactional or queue.has_sequence_gap or queue.producer_id == NO_PRODUCER_ID
         ):
             queue.producer_id, queue.producer_epoch = self._producer_id, self._producer_epoch
             queue.next_sequence = 0
             queue.has_sequence_gap = False
+        batch.builder.is_transactional = self.is_transactional
         sequence = queue.next_sequence
         queue.next_sequence = add_sequence(sequence, batch.count)
         return batch.seal(queue.producer_id, queue.producer_epoch, sequence)
 
     def renew_epoch(self, queue: PartitionQueue) -> None:
         """Bump the epoch for a partition with a sequence gap."""
+        if self.is_transactional:
+            return
         for batch in queue.waiting:
             batch.base_sequence = NO_SEQUENCE
         if (queue.producer_id, queue.producer_epoch) != (self._producer_id, self._producer_epoch):

@@ -11,26 +11,40 @@ request dominates in Python.
 from __future__ import annotations
 
 import asyncio
+import operator
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from ottla.client.cluster import Cluster, ClusterSettings
-from ottla.client.errors import BufferFull
+from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.metadata import TopicInfo
 from ottla.client.partitioner import Partitioner, StickyChoice, partition_for_key
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
-from ottla.client.producer.batch import Delivery, PartitionQueue, RecordMetadata, Written
+from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, RecordMetadata, Written
+from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.sender import Sender, SenderSettings
-from ottla.client.serializers import Serializer, as_bytes
+from ottla.client.serializers import Serializer, as_bytes, checked
 from ottla.clock import Clock, SystemClock
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import KafkaError, RetriableError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec
 from ottla.records.record import Headers
 
+if TYPE_CHECKING:
+    from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
+    from ottla.client.producer.transactions import TransactionManager
+
+MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
+"""Brokers detect duplicates only among a producer's last five batches."""
+MAX_FAILED_BATCHES: Final = 1024
+"""How many failed batches are kept in case their deliveries are awaited before the next flush."""
+CLEANUP_TIMEOUT_SECONDS: Final = 10.0
+"""How long a flush or abort may delay an exception that is leaving a `with` block."""
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
@@ -49,7 +63,7 @@ class ProducerSettings:
         buffer_memory: The limit in bytes for undelivered batches.
         max_block_ms: How long `send` waits for metadata or buffer space.
         max_request_size: The limit in bytes for a request, and thus for a record.
-        max_in_flight: The limit of unacknowledged requests per connection.
+        max_in_flight: The limit of unacknowledged requests per connection; capped at 5 with idempotence.
         delivery_timeout_ms: How long a record is retried.
         transactional_id: Enables transactions, and fences earlier producers with this id.
         transaction_timeout_ms: The coordinator aborts a transaction that stays open longer.
@@ -66,6 +80,8 @@ class ProducerSettings:
     max_request_size: int = 1_048_576
     max_in_flight: int = 5
     delivery_timeout_ms: int = 120_000
+    transactional_id: str | None = None
+    transaction_timeout_ms: int = 60_000
 
 
 class TopicQueues:
@@ -120,8 +136,8 @@ class Producer:
         clock: Clock | None = None,
     ) -> None:
         self._settings = settings = settings or ProducerSettings()
-        self._key_serializer: Serializer = key_serializer or as_bytes
-        self._value_serializer: Serializer = value_serializer or as_bytes
+        self._key_serializer = checked(key_serializer)
+        self._value_serializer = checked(value_serializer)
         self._partitioner = partitioner
         self._clock = clock or SystemClock()
         self._cluster = Cluster(bootstrap, cluster)
@@ -138,19 +154,29 @@ class Producer:
             ),
             on_due=self._wake_sender,
         )
+        is_idempotent = settings.enable_idempotence and acks == -1
+        sequencing = Sequencing(is_idempotent=is_idempotent, is_transactional=settings.transactional_id is not None)
+        self._transactions: TransactionManager | None = None
+        if settings.transactional_id is not None:
+            from ottla.client.producer import transactions  # imported lazily: most producers have none
+
+            if not settings.transactional_id or not is_idempotent:
+                raise ValueError("transactions require a non-empty transactional_id, idempotence and acks='all'")
+            self._transactions = transactions.TransactionManager(
+                self._cluster, settings.transactional_id, settings.transaction_timeout_ms, sequencing, self._wake_sender
+            )
+        in_flight = min(settings.max_in_flight, MAX_IDEMPOTENT_IN_FLIGHT) if is_idempotent else settings.max_in_flight
         self._sender = Sender(
             self._cluster,
             self._accumulator,
-            SenderSettings(
-                acks=acks,
-                is_idempotent=settings.enable_idempotence and acks == -1,
-                max_in_flight=settings.max_in_flight,
-                max_request_size=settings.max_request_size,
-            ),
-            self._note_unseen,
+            SenderSettings(acks, is_idempotent, in_flight, settings.max_request_size, settings.transactional_id),
+            sequencing,
+            self._transactions,
+            self._on_failure,
         )
         self._topics: dict[str, TopicQueues] = {}
-        self._unseen: KafkaError | None = None
+        self._failed: deque[ProducerBatch] = deque()
+        self._unreported: KafkaError | None = None
 
     # ---- lifecycle
 
@@ -162,6 +188,8 @@ class Producer:
             KafkaError: The coordinator rejected the transactional id or timeout.
         """
         await self._cluster.start()
+        if self._transactions is not None:
+            await self._transactions.initialize()
 
     async def close(self) -> None:
         """Stop accepting records, flush and disconnect. An open transaction is aborted.
@@ -169,16 +197,27 @@ class Producer:
         Raises:
             KafkaError: As for `flush`. The producer is closed regardless.
         """
+        self._cluster.check_loop()
+        self._accumulator.refuse(ClientClosed())
         try:
-            await self.flush()
+            if self._transactions is None:
+                await self.flush()
+            else:
+                await self._abort_quietly()
         finally:
             await self.abandon()
 
     async def abandon(self) -> None:
         """Close immediately. Undelivered records fail with `DeliveryExpired`."""
+        self._cluster.check_loop()
+        self._accumulator.refuse(ClientClosed())
         self._accumulator.close()
-        await self._sender.close()
-        await self._cluster.close()
+        try:
+            await self._sender.close()
+            if self._transactions is not None:
+                await self._transactions.close()
+        finally:
+            await self._cluster.close()
 
     async def __aenter__(self) -> Self:
         try:
@@ -193,8 +232,16 @@ class Producer:
     ) -> None:
         if error is None:
             await self.close()
+            return
+        failed_before = self.failed_count
+        if isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError):
+            await self.abandon()  # the caller wants to stop now, or has already waited for the cluster
         else:
-            await self.abandon()
+            with suppress(KafkaError, TimeoutError):
+                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                    await self.close()
+        if self.failed_count > failed_before:
+            error.add_note(f"the producer closed with {self.failed_count - failed_before} undelivered records")
 
     # ---- records
 
@@ -230,6 +277,8 @@ class Producer:
             RuntimeError: The producer is transactional and no transaction is open.
             KafkaError: The producer is closed, or it or its transaction has failed.
         """
+        self._cluster.check_loop()
+        transaction = 0 if self._transactions is None else self._transactions.number
         if self._sender.is_woken:
             await asyncio.sleep(0)  # let the sender run even if the application never yields
         queues = self._topics.get(topic)
@@ -241,19 +290,21 @@ class Producer:
         is_sticky = partition is None and key is None and self._partitioner is None
         if partition is None:
             partition = self._partition_for(queues, key, value)
-        elif not 0 <= partition < len(queues.queues):
+        if not 0 <= partition < len(queues.queues):
             raise UnknownTopicOrPartition(
                 f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
             )
         if timestamp_ms is None:
             timestamp_ms = self._clock.wall_ms()
-        elif not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
+        elif not 0 <= operator.index(timestamp_ms) <= LAST_TIMESTAMP_MS:
             raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
-        headers = tuple(headers) if headers else ()
+        headers = _checked_headers(headers) if headers else ()
+        if self._transactions is not None:
+            self._transactions.check_writable(transaction)
         queue = queues.queues[partition]
         delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
         if delivery is None:
-            delivery = await self._append_blocking(queue, timestamp_ms, key, value, headers)
+            delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
         if is_sticky:
             self._count_sticky(queues, queue, len(value) if value is not None else 0)
         return delivery
@@ -287,14 +338,25 @@ class Producer:
         Raises:
             KafkaError: The first error of a record whose `Delivery` was not awaited.
         """
-        self._accumulator.flush()
+        self.send_buffered()
+        error: KafkaError | None = None
         unsettled = list(self._accumulator.unsettled)
         while unsettled:
             await asyncio.wait([batch.done for batch in unsettled])
+            error = error or _first_unreported(unsettled)  # a concurrent flush may have cleared `_failed`
             unsettled = [part for batch in unsettled for part in batch.parts]
-        error, self._unseen = self._unseen, None
+        error = self._unreported or _first_unreported(self._failed) or error
+        self._unreported = None
+        self._failed.clear()
+        if error is None and self._transactions is not None:
+            error = self._transactions.error
         if error is not None:
             raise error
+
+    def send_buffered(self) -> None:
+        """Start sending all buffered records without waiting for `linger_ms` or for the results."""
+        self._cluster.check_loop()
+        self._accumulator.flush()
 
     async def partitions_of(self, topic: str, patience_ms: int | None = None) -> list[TopicPartition]:
         """Look up a topic's partitions. This creates the topic if auto-creation is enabled.
@@ -327,6 +389,80 @@ class Producer:
         """The record count, size and offset range delivered to each partition."""
         return MappingProxyType(self._accumulator.written)
 
+    # ---- transactions
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[None]:
+        """Run an `async with` block as a transaction: commit at its end, abort if it or the commit fails.
+
+        Raises:
+            KafkaError: As for `begin_transaction` and `commit_transaction`.
+        """
+        await self.begin_transaction()
+        try:
+            yield
+            await self.commit_transaction()
+        except BaseException:
+            await self._abort_quietly()
+            raise
+
+    async def begin_transaction(self) -> None:
+        """Open a transaction. It includes the records that any task sends until it ends.
+
+        Raises:
+            ValueError: The producer has no `transactional_id`.
+            RuntimeError: The previous transaction has not ended.
+            KafkaError: The producer was fenced or the coordinator is unavailable.
+        """
+        await self._require_transactions().begin(self._sender.discard)
+
+    async def send_offsets_to_transaction(
+        self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str
+    ) -> None:
+        """Commit a consumer group's offsets if and only if the open transaction commits.
+
+        Args:
+            offsets: The next offset to read for each partition.
+            group: `Consumer.group_metadata()`. A plain group id does not fence consumers that lost their partitions.
+
+        Raises:
+            RuntimeError: No transaction is open.
+            KafkaError: The offsets were rejected, for example after a rebalance. The transaction must be aborted.
+        """
+        await self._require_transactions().send_offsets(offsets, group)
+
+    async def commit_transaction(self) -> None:
+        """Flush and commit the open transaction.
+
+        Raises:
+            RuntimeError: No transaction is open.
+            CommitOutcomeUnknown: The coordinator did not confirm the commit in time. Call this again, or close.
+            ProducerFenced: A newer producer has this id, or the transaction timed out. Close the producer.
+            KafkaError: A record or offset failed. The transaction must be aborted.
+        """
+        await self._require_transactions().commit(self.flush)
+
+    async def abort_transaction(self) -> None:
+        """Abort the open transaction. Its unacknowledged records fail with `TransactionAborted`.
+
+        Raises:
+            RuntimeError: No transaction is open, or the outcome of its commit is unknown.
+            KafkaError: The producer was fenced or the coordinator is unavailable.
+        """
+        await self._require_transactions().abort(self._sender.discard)
+
+    async def _abort_quietly(self) -> None:
+        """Abort if possible. Otherwise the next `begin_transaction` or the transaction timeout does it."""
+        with suppress(KafkaError, RuntimeError, TimeoutError):
+            async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                await self.abort_transaction()
+
+    def _require_transactions(self) -> TransactionManager:
+        self._cluster.check_open()
+        if self._transactions is None:
+            raise ValueError("this producer is not transactional; set ProducerSettings.transactional_id")
+        return self._transactions
+
     # ---- internals
 
     async def _queues_of(self, topic: str, patience_ms: int | None = None) -> TopicQueues:
@@ -353,7 +489,13 @@ class Producer:
             queues.draw()
 
     async def _append_blocking(
-        self, queue: PartitionQueue, timestamp_ms: int, key: bytes | None, value: bytes | None, headers: Headers
+        self,
+        transaction: int,
+        queue: PartitionQueue,
+        timestamp_ms: int,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Headers,
     ) -> Delivery:
         try:
             async with asyncio.timeout(self._settings.max_block_ms / 1000):
@@ -362,6 +504,8 @@ class Producer:
                     if delivery is not None:
                         return delivery
                     await self._accumulator.wait_for_memory()
+                    if self._transactions is not None:
+                        self._transactions.check_writable(transaction)
         except TimeoutError:
             raise BufferFull(
                 f"{queue.partition}: no buffer space within {self._settings.max_block_ms} ms; "
@@ -371,9 +515,23 @@ class Producer:
     def _wake_sender(self) -> None:
         self._sender.wake()
 
-    def _note_unseen(self, error: KafkaError) -> None:
-        if self._unseen is None:
-            self._unseen = error
+    def _on_failure(self, batch: ProducerBatch) -> None:
+        assert batch.error is not None
+        if self._transactions is not None:
+            self._transactions.fail(batch.error)
+        elif self._unreported is None:
+            batch.release_records()
+            self._failed.append(batch)
+            if len(self._failed) > MAX_FAILED_BATCHES:
+                self._unreported = self._failed.popleft().unreported_error
+
+
+def _first_unreported(batches: Iterable[ProducerBatch]) -> KafkaError | None:
+    return next((error for batch in batches if (error := batch.unreported_error) is not None), None)
+
+
+def _checked_headers(headers: Iterable[tuple[str, bytes | None]]) -> Headers:
+    return tuple((name, None if value is None else as_bytes(value)) for name, value in headers)
 
 
 def _acks(acks: int | str) -> int:

@@ -11,7 +11,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
@@ -35,6 +35,9 @@ from ottla.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
+
+if TYPE_CHECKING:
+    from ottla.client.producer.transactions import TransactionManager
 
 TOPIC_IDS_FROM: Final = 13
 """The first version of Produce that names topics by id (KIP-516)."""
@@ -159,6 +162,7 @@ class SenderSettings(NamedTuple):
     is_idempotent: bool
     max_in_flight: int
     max_request_size: int
+    transactional_id: str | None
 
 
 class Sender:
@@ -169,7 +173,9 @@ class Sender:
         cluster: Cluster,
         accumulator: Accumulator,
         settings: SenderSettings,
-        on_unseen: Callable[[KafkaError], None],
+        sequencing: Sequencing,
+        transactions: TransactionManager | None,
+        on_failure: Callable[[ProducerBatch], None],
     ) -> None:
         self._cluster = cluster
         self._accumulator = accumulator
@@ -179,10 +185,12 @@ class Sender:
         self._in_flight: defaultdict[Connection, int] = defaultdict(int)
         self._timer: asyncio.TimerHandle | None = None
         self._expiry_timer: asyncio.TimerHandle | None = None
-        self._sequencing = Sequencing(is_idempotent=settings.is_idempotent)
+        self._sequencing = sequencing
+        self._transactions = transactions
+        self._requests: set[asyncio.Future[Any]] = set()
         self._readiness = Readiness(cluster, self._sequencing, wake=self.wake, give_up=self._give_up)
         self._completion = BatchCompletion(
-            cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_unseen=on_unseen
+            cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
 
     @property
@@ -202,8 +210,14 @@ class Sender:
         for timer in (self._timer, self._expiry_timer):
             if timer is not None:
                 timer.cancel()
-        await self._readiness.close()
         self._completion.close()
+        await self._readiness.close()
+
+    async def discard(self, error: KafkaError) -> None:
+        """Fail all incomplete batches and wait until no request is in flight."""
+        self._completion.fail_all(error)
+        if self._requests:
+            await asyncio.wait(self._requests)
 
     def _give_up(self, error: KafkaError) -> None:
         self._completion.give_up_all(error)
@@ -216,8 +230,15 @@ class Sender:
             return
         if self._expiry_timer is None:
             self._watch_expiry()
-        if not self._readiness.has_producer_id():
-            return
+        if self._transactions is not None and self._transactions.error is not None:
+            self._completion.fail_all(self._transactions.error)
+        elif self._readiness.has_producer_id():
+            try:
+                self._send_due()
+            except Exception as error:  # raised into the event loop, it would leave callers waiting
+                self._give_up(UnknownServerError(f"the producer failed: {error!r}"))
+
+    def _send_due(self) -> None:
         while True:
             requests, later = self._collect()
             for connection, batches in requests.items():
@@ -251,9 +272,13 @@ class Sender:
         return requests, later
 
     def _must_wait(self, queue: PartitionQueue) -> bool:
+        if self._transactions is not None and not self._transactions.admits(queue.partition):
+            return True
         if not queue.in_flight:
             return False
-        return queue.is_draining or not self._settings.is_idempotent
+        if self._transactions is not None and queue.in_flight[0].base_sequence == 0:
+            return True  # if the first batch is retried, a broker without producer state could accept the second
+        return queue.is_draining or not (self._settings.is_idempotent or self._settings.acks == 0)
 
     def _send(self, connection: Connection, batches: list[ProducerBatch]) -> None:
         topics: dict[str, TopicProduceData] = {}
@@ -270,6 +295,7 @@ class Sender:
                 batch.queue.sent_count += 1
             batch.queue.in_flight.append(batch)
         request = ProduceRequest(
+            transactional_id=self._settings.transactional_id,
             acks=self._settings.acks,
             timeout_ms=self._cluster.settings.connection.request_timeout_ms,
             topic_data=list(topics.values()),
@@ -287,11 +313,13 @@ class Sender:
             return
         names = {TopicId(topic.topic_id): topic.name for topic in request.topic_data}
         self._in_flight[connection] += 1
+        self._requests.add(sent)
         sent.add_done_callback(partial(self._on_response, connection, batches, names))
 
     def _version(self, connection: Connection, request: ProduceRequest) -> int:
         """Return the highest usable Produce version."""
-        version = connection.version_for(ApiKey.PRODUCE)
+        at_most = None if self._transactions is None else self._transactions.max_version(ApiKey.PRODUCE)
+        version = connection.version_for(ApiKey.PRODUCE, at_most)
         if version >= TOPIC_IDS_FROM and any(topic.topic_id == ZERO_TOPIC_ID for topic in request.topic_data):
             version = connection.version_for(ApiKey.PRODUCE, at_most=TOPIC_IDS_FROM - 1)
         return version
@@ -305,6 +333,10 @@ class Sender:
         names: dict[TopicId, str],
         sent: asyncio.Future[Message | None],
     ) -> None:
+        self._requests.discard(sent)
+        if self._is_closed:
+            sent.exception()  # mark it as retrieved
+            return
         self._in_flight[connection] -= 1
         if not connection.is_open and self._in_flight[connection] <= 0:
             del self._in_flight[connection]

@@ -1,0 +1,345 @@
+"""The transaction state machine of a producer and its requests to the coordinators.
+
+With KIP-98 the client registers each partition and group before writing to it, and bumps its epoch only after a
+failure. With KIP-890 (`transaction.version` 2) brokers register them implicitly and every EndTxn returns a new epoch.
+Brokers tell the two apart by request version, so one transaction never mixes them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from enum import Enum
+from typing import Final
+
+from ottla.client.cluster import Cluster
+from ottla.client.connection import Connection
+from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, TransactionAborted, raise_error
+from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
+from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, with_metadata
+from ottla.client.metadata import by_topic
+from ottla.client.producer.idempotence import Sequencing
+from ottla.errors import (
+    InvalidProducerEpoch,
+    InvalidProducerIdMapping,
+    InvalidTxnState,
+    KafkaError,
+    OperationNotAttempted,
+    ProducerFenced,
+    TransactionalIdAuthorizationFailed,
+)
+from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.add_offsets_to_txn import AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+from ottla.protocol.messages.add_partitions_to_txn import (
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopic,
+)
+from ottla.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
+from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
+from ottla.protocol.messages.txn_offset_commit import (
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+)
+
+KIP_98_VERSIONS: Final = {
+    ApiKey.PRODUCE: 11,
+    ApiKey.ADD_PARTITIONS_TO_TXN: 3,
+    ApiKey.TXN_OFFSET_COMMIT: 4,
+    ApiKey.END_TXN: 4,
+}
+KIP_890_VERSIONS: Final = {ApiKey.TXN_OFFSET_COMMIT: 5}  # version 6 needs topic ids
+EPOCH_BUMP_FROM: Final = 3
+GROUP_METADATA_FROM: Final = 3
+
+FATAL_ERRORS: Final = (ProducerFenced, InvalidProducerIdMapping, TransactionalIdAuthorizationFailed)
+
+
+Discard = Callable[[KafkaError], Awaitable[None]]
+"""Fails all incomplete batches and waits for the requests in flight."""
+
+
+class State(Enum):
+    """The phase of a transactional producer. Values are used in error messages."""
+
+    READY = "no transaction is open; use `producer.transaction()`"
+    OPEN = "a transaction is already open"
+    FLUSHING = "the transaction is ending; commit or abort it first"
+    COMMITTING = "the outcome of a commit is unknown; call commit_transaction() again or close the producer"
+    ABORTING = "the transaction is being aborted"
+    FAILED = "the producer has failed"
+
+
+class TransactionManager:
+    """The transactions of one producer. `wake` schedules a pass of the sender."""
+
+    def __init__(
+        self, cluster: Cluster, transactional_id: str, timeout_ms: int, sequencing: Sequencing, wake: Callable[[], None]
+    ) -> None:
+        self.state = State.READY
+        self.error: KafkaError | None = None
+        """Why the transaction can only be aborted or, in state FAILED, why the producer is unusable."""
+        self.number = 0
+        """Counts transactions, so that a blocked `send` cannot slip into the next one."""
+        self._id = transactional_id
+        self._timeout_ms = timeout_ms
+        self._sequencing = sequencing
+        self._wake = wake
+        self._lock = asyncio.Lock()
+        self._link = CoordinatorLink(cluster, transactional_id, TRANSACTION)
+        self._group_link: CoordinatorLink | None = None
+        self._producer_id = NO_PRODUCER_ID
+        self._epoch = NO_PRODUCER_EPOCH
+        self._uses_kip_890 = False
+        self._needs_epoch = True
+        self._is_started = False
+        self._added: set[TopicPartition] = set()
+        self._pending: set[TopicPartition] = set()
+        self._adding: asyncio.Task[None] | None = None
+
+    # ---- state
+
+    def _require(self, action: str, *states: State) -> None:
+        """Raise the producer's fatal error, or `RuntimeError` unless it is in one of `states`."""
+        if self.state is State.FAILED:
+            self._raise_error()
+        if self.state not in states:
+            raise RuntimeError(f"cannot {action}: {self.state.value}")
+
+    def check_writable(self, number: int) -> None:
+        """Raise unless transaction `number` still accepts records and offsets."""
+        self._require("send", State.OPEN)
+        self._raise_error()
+        if number != self.number:
+            raise RuntimeError("cannot send: the transaction ended while this call was waiting")
+
+    def fail(self, error: KafkaError, *, is_fatal: bool = False) -> None:
+        """Record an error after which the transaction must not commit."""
+        if self.state is not State.FAILED and (is_fatal or isinstance(error, FATAL_ERRORS)):
+            self.state, self.error = State.FAILED, error
+        self.error = self.error or error
+        self._needs_epoch = True  # fences requests that may still be on their way, and resets the sequences
+        self._wake()
+
+    def _raise_error(self) -> None:
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+
+    def max_version(self, api_key: ApiKey) -> int | None:
+        """Return the highest request version of the protocol generation in use, or None if any will do."""
+        return (KIP_890_VERSIONS if self._uses_kip_890 else KIP_98_VERSIONS).get(api_key)
+
+    # ---- beginning
+
+    async def initialize(self) -> None:
+        """Obtain a new epoch if one is needed. The first call fences earlier producers with this id."""
+        if not self._needs_epoch:
+            return
+        connection = await self._link.connection()
+        request = InitProducerIdRequest(transactional_id=self._id, transaction_timeout_ms=self._timeout_ms)
+        if connection.version_for(ApiKey.INIT_PRODUCER_ID) >= EPOCH_BUMP_FROM:
+            request.producer_id, request.producer_epoch = self._producer_id, self._epoch
+        try:
+            response = await self._link.call(ApiKey.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+            raise_error(response.error_code)
+        except KafkaError as error:
+            if not error.retriable:
+                self.fail(error, is_fatal=True)
+            raise
+        self._uses_kip_890 = _supports_kip_890(connection)
+        self._set_epoch(response.producer_id, response.producer_epoch)
+
+    def _set_epoch(self, producer_id: int, epoch: int) -> None:
+        self._producer_id, self._epoch = producer_id, epoch
+        self._sequencing.identify(producer_id, epoch)
+        self._needs_epoch = False
+
+    async def begin(self, discard: Discard) -> None:
+        """Open a transaction, after finishing an interrupted abort. The coordinator learns of it on the first write."""
+        async with self._lock:
+            if self.state is State.ABORTING:
+                await self._abort(discard)
+            self._require("begin a transaction", State.READY)
+            await self.initialize()
+            self.state = State.OPEN
+            self.number += 1
+
+    # ---- partitions and offsets
+
+    def admits(self, partition: TopicPartition) -> bool:
+        """Return whether a batch may be sent to the partition. If not, start adding it to the transaction."""
+        self._is_started = True
+        if self._uses_kip_890 or partition in self._added:
+            return True
+        self._pending.add(partition)
+        if self._adding is None:
+            self._adding = asyncio.get_running_loop().create_task(self._add_partitions())
+        return False
+
+    async def _add_partitions(self) -> None:
+        partitions, self._pending = self._pending - self._added, set()
+        request = AddPartitionsToTxnRequest(
+            v3_and_below_transactional_id=self._id,
+            v3_and_below_producer_id=self._producer_id,
+            v3_and_below_producer_epoch=self._epoch,
+            v3_and_below_topics=[
+                AddPartitionsToTxnTopic(name=name, partitions=numbers) for name, numbers in by_topic(partitions).items()
+            ],
+        )
+        key = ApiKey.ADD_PARTITIONS_TO_TXN
+        try:
+            response = await self._link.call(
+                key, request, AddPartitionsToTxnResponse, _add_partitions_error, self.max_version(key)
+            )
+            raise_error(_add_partitions_error(response))
+            self._added |= partitions
+        except KafkaError as error:
+            self.fail(error)
+        finally:
+            self._adding = None
+            self._wake()
+
+    async def send_offsets(
+        self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str
+    ) -> None:
+        """Add a group's offsets to the transaction. Any failure, even cancellation, prevents its commit."""
+        number = self.number
+        async with self._lock:
+            self.check_writable(number)
+            if offsets:
+                await self._send_offsets(
+                    with_metadata(offsets), GroupMetadata(group) if isinstance(group, str) else group
+                )
+
+    async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
+        self._is_started = True
+        try:
+            if not self._uses_kip_890:
+                request = AddOffsetsToTxnRequest(
+                    transactional_id=self._id,
+                    producer_id=self._producer_id,
+                    producer_epoch=self._epoch,
+                    group_id=group.group_id,
+                )
+                response = await self._link.call(ApiKey.ADD_OFFSETS_TO_TXN, request, AddOffsetsToTxnResponse)
+                raise_error(response.error_code)
+            await self._commit_offsets(offsets, group)
+        except BaseException as error:
+            self.fail(error if isinstance(error, KafkaError) else InvalidTxnState("sending offsets was interrupted"))
+            raise
+
+    async def _commit_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
+        if self._group_link is None or self._group_link.key != group.group_id:
+            self._group_link = CoordinatorLink(self._link.cluster, group.group_id)
+        key = ApiKey.TXN_OFFSET_COMMIT
+        connection = await self._group_link.connection()
+        member = group.member if connection.version_for(key) >= GROUP_METADATA_FROM else NON_MEMBER
+        topics: dict[str, list[TxnOffsetCommitRequestPartition]] = {}
+        for partition, committed in offsets.items():
+            topics.setdefault(partition.topic, []).append(
+                TxnOffsetCommitRequestPartition(
+                    partition_index=partition.partition,
+                    committed_offset=committed.offset,
+                    committed_leader_epoch=committed.leader_epoch,
+                    committed_metadata=committed.metadata,
+                )
+            )
+        request = TxnOffsetCommitRequest(
+            transactional_id=self._id,
+            group_id=group.group_id,
+            producer_id=self._producer_id,
+            producer_epoch=self._epoch,
+            generation_id_or_member_epoch=member.epoch,
+            member_id=member.member_id,
+            group_instance_id=member.instance_id,
+            topics=[TxnOffsetCommitRequestTopic(name=name, partitions=rows) for name, rows in topics.items()],
+        )
+        response = await self._group_link.call(
+            key, request, TxnOffsetCommitResponse, _offset_commit_error, self.max_version(key)
+        )
+        raise_error(_offset_commit_error(response))
+
+    # ---- ending
+
+    async def commit(self, flush: Callable[[], Awaitable[None]]) -> None:
+        """Flush and commit, or repeat a commit whose outcome is unknown."""
+        async with self._lock:
+            self._require("commit", State.OPEN, State.FLUSHING, State.COMMITTING)
+            if self.state is not State.COMMITTING:
+                self.state = State.FLUSHING
+                await flush()
+                self._raise_error()
+                self.state = State.COMMITTING
+            try:
+                await self._end(commit=True)
+            except KafkaError as error:
+                if error.retriable or isinstance(error, ClientClosed):
+                    raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
+                self.state = State.FLUSHING
+                self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
+                raise
+            self._reset()
+
+    async def abort(self, discard: Discard) -> None:
+        """Drop the incomplete batches and abort."""
+        async with self._lock:
+            self._require("abort", State.OPEN, State.FLUSHING, State.ABORTING)
+            self.state = State.ABORTING
+            await self._abort(discard)
+
+    async def _abort(self, discard: Discard) -> None:
+        await discard(TransactionAborted())
+        if self._adding is not None:
+            await asyncio.wait([self._adding])
+        self._require("abort", State.ABORTING)
+        try:
+            await self._end(commit=False)
+        except KafkaError as error:
+            # With KIP-98, the coordinator has no transaction to abort if the first registration failed.
+            never_began = isinstance(error, InvalidTxnState) and self._needs_epoch and not self._uses_kip_890
+            if not never_began:
+                self.fail(error, is_fatal=not error.retriable)
+                raise
+        self._reset()
+
+    async def _end(self, *, commit: bool) -> None:
+        if not self._is_started:
+            return
+        request = EndTxnRequest(
+            transactional_id=self._id, producer_id=self._producer_id, producer_epoch=self._epoch, committed=commit
+        )
+        key = ApiKey.END_TXN
+        response = await self._link.call(key, request, EndTxnResponse, at_most=self.max_version(key))
+        raise_error(response.error_code)
+        if response.producer_id != NO_PRODUCER_ID:
+            self._set_epoch(response.producer_id, response.producer_epoch)
+
+    def _reset(self) -> None:
+        self.state, self.error, self._is_started = State.READY, None, False
+        self._added.clear()
+        self._pending.clear()
+
+    async def close(self) -> None:
+        """Cancel the background request."""
+        if self._adding is not None:
+            self._adding.cancel()
+            await asyncio.wait([self._adding])
+
+
+def _supports_kip_890(connection: Connection) -> bool:
+    features = connection.api_versions.finalized_features
+    return any(feature.name == "transaction.version" and feature.max_version_level >= 2 for feature in features)
+
+
+def _add_partitions_error(response: AddPartitionsToTxnResponse) -> int:
+    """Return the code of the partition that caused a failure; the others report OPERATION_NOT_ATTEMPTED."""
+    topics = response.results_by_topic_v3_and_below
+    codes = {row.partition_error_code for topic in topics for row in topic.results_by_partition} - {0}
+    return min(codes, key=lambda code: code == OperationNotAttempted.code, default=0)
+
+
+def _offset_commit_error(response: TxnOffsetCommitResponse) -> int:
+    return next((row.error_code for topic in response.topics for row in topic.partitions if row.error_code), 0)
