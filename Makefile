@@ -161,7 +161,7 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
 soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
-	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='golden clients' tests
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
 	SECONDS=$$(($(MINUTES) * 60)) $(BIN)/python -m benchmarks.crash
 	SEEDS=$$(($(MINUTES) * 2)) $(BIN)/python -m tests.storage.crashes
 	$(MAKE) fuzz FUZZ_SECONDS=$$(($(MINUTES) * 5))

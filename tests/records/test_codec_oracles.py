@@ -52,9 +52,10 @@ def sample(seed, boundaries=BLOCK_BOUNDARIES):
 
 
 @pytest.mark.parametrize("codec", ORACLES, ids=lambda codec: codec.name)
-def test_codecs_agree_with_other_libraries(codec):
+@pytest.mark.parametrize("seeds", [200, pytest.param(5000, marks=pytest.mark.soak)])
+def test_codecs_agree_with_other_libraries(codec, seeds):
     compress, decompress = ORACLES[codec]
-    for seed in range(200):
+    for seed in range(seeds):
         data = sample(seed)
         assert inflate(codec, memoryview(bytes(compress(data)))) == data, seed
         assert bytes(decompress(deflate(codec, data))) == data, seed

@@ -18,6 +18,7 @@ from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.records.batch import split_batches
+from ottla.records.control import ControlType
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import (
     METADATA_SHARD,
@@ -29,11 +30,6 @@ from ottla.storage.kraft.log import (
 from ottla.storage.kraft.quorum_state import CorruptQuorumState
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint
 from ottla.storage.kraft.snapshots import (
-    KRAFT_VERSION,
-    KRAFT_VOTERS,
-    LEADER_CHANGE,
-    SNAPSHOT_FOOTER,
-    SNAPSHOT_HEADER,
     ControlBodies,
     SnapshotId,
     control_types,
@@ -118,9 +114,9 @@ def test_a_new_directory_begins_with_a_snapshot_like_kafkas(tmp_path: Path) -> N
     path = tmp_path / METADATA / FIRST_SNAPSHOT
     assert stat.S_IMODE(path.stat().st_mode) == 0o400
     header, content, footer = split_batches(path.read_bytes())
-    assert control_types(header) == [SNAPSHOT_HEADER, KRAFT_VERSION, KRAFT_VOTERS]
+    assert control_types(header) == [ControlType.SNAPSHOT_HEADER, ControlType.KRAFT_VERSION, ControlType.KRAFT_VOTERS]
     assert [record.value for record in content.records()] == [b"level"]
-    assert control_types(footer) == [SNAPSHOT_FOOTER]
+    assert control_types(footer) == [ControlType.SNAPSHOT_FOOTER]
     assert [batch.base_offset for batch in (header, content, footer)] == [0, 3, 4]
     assert {batch.partition_leader_epoch for batch in (header, content, footer)} == {0}
 
@@ -130,9 +126,9 @@ def test_the_first_epoch_names_the_voters_and_later_ones_only_the_leader(tmp_pat
     run_once(tmp_path, b"b")
     batches = list(split_batches((tmp_path / METADATA / "00000000000000000000.log").read_bytes()))
     assert [control_types(batch) for batch in batches] == [
-        [LEADER_CHANGE, KRAFT_VERSION, KRAFT_VOTERS],
+        [ControlType.LEADER_CHANGE, ControlType.KRAFT_VERSION, ControlType.KRAFT_VOTERS],
         [],
-        [LEADER_CHANGE],
+        [ControlType.LEADER_CHANGE],
         [],
     ]
     assert [batch.partition_leader_epoch for batch in batches] == [1, 1, 2, 2]

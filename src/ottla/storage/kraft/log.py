@@ -27,18 +27,15 @@ from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, AppendOrigin, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
+from ottla.records.control import ControlType, kraft_control_batch
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, RecoveryPoint
 from ottla.storage.kraft.segments import Corruption, MetadataSegments
 from ottla.storage.kraft.snapshots import (
-    KRAFT_VERSION,
-    KRAFT_VOTERS,
-    LEADER_CHANGE,
     ControlBodies,
     MetadataSnapshots,
     SnapshotId,
-    control_batch,
 )
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
@@ -162,12 +159,12 @@ class MetadataLog:
     @property
     def kraft_version(self) -> bytes | None:
         """Body of the log's newest kraft.version record, None where none was ever written."""
-        return self._snapshots.voters.get(KRAFT_VERSION)
+        return self._snapshots.voters.get(ControlType.KRAFT_VERSION)
 
     @property
     def voters(self) -> bytes | None:
         """Body of the log's newest record of the quorum's voters, None where none was ever written."""
-        return self._snapshots.voters.get(KRAFT_VOTERS)
+        return self._snapshots.voters.get(ControlType.KRAFT_VOTERS)
 
     @property
     def is_formatted(self) -> bool:
@@ -195,7 +192,7 @@ class MetadataLog:
         Raises `DirectoryError` if partitions already exist, `OSError`.
         """
         self._check_no_partitions()
-        self._snapshots.voters = {KRAFT_VERSION: kraft_version, KRAFT_VOTERS: voters}
+        self._snapshots.voters = {ControlType.KRAFT_VERSION: kraft_version, ControlType.KRAFT_VOTERS: voters}
         self._filesystem.make_directory(self._path)
         now_ms = self._clock.wall_ms()
         self._snapshots.write(SnapshotId(0, 0), records, contained_ms=now_ms, now_ms=now_ms)
@@ -243,10 +240,14 @@ class MetadataLog:
         write_quorum_state(self._filesystem, self._quorum_state_path, elected)
         self._recovery_point.begin(self.next_offset, self._leader_epoch)
         self._log.on_synced = self._recovery_point.advance
-        bodies = [(LEADER_CHANGE, self._control.leader_change)]
+        bodies = [(ControlType.LEADER_CHANGE, self._control.leader_change)]
         if self.next_offset == 0:
             bodies += sorted(self._snapshots.voters.items())
-        self._append(control_batch(bodies, self._clock.wall_ms(), 0, self._leader_epoch))
+        self._append(
+            kraft_control_batch(
+                bodies, timestamp_ms=self._clock.wall_ms(), base_offset=0, leader_epoch=self._leader_epoch
+            )
+        )
         return self._leader_epoch
 
     def _check_no_partitions(self) -> None:

@@ -14,14 +14,9 @@ from ottla.engine import StateRecord
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
+from ottla.records.control import ControlType, kraft_control_batch
 from ottla.records.record import Record
 from ottla.storage.fs.files import FileSystem
-
-LEADER_CHANGE: Final = 2
-SNAPSHOT_HEADER: Final = 3
-SNAPSHOT_FOOTER: Final = 4
-KRAFT_VERSION: Final = 5
-KRAFT_VOTERS: Final = 6
 
 _SUFFIX: Final = ".checkpoint"
 _UNFINISHED_SUFFIX: Final = ".checkpoint.tmp"
@@ -70,7 +65,7 @@ class MetadataSnapshots:
         self._filesystem = filesystem
         self._path = path
         self._control = control
-        self.voters: dict[int, bytes] = {}
+        self.voters: dict[ControlType, bytes] = {}
 
     def find_all(self) -> list[SnapshotId]:
         return sorted(snapshot for name in self._names() if (snapshot := parse_snapshot_name(name)) is not None)
@@ -94,19 +89,27 @@ class MetadataSnapshots:
         """Return a snapshot's batches. Raises `KafkaStorageError` if it is corrupt or incomplete."""
         path = f"{self._path}/{snapshot.file_name}"
         batches = check_batches(self._filesystem.read(path), path)
-        if not batches or control_types(batches[-1]) != [SNAPSHOT_FOOTER]:
+        if not batches or control_types(batches[-1]) != [ControlType.SNAPSHOT_FOOTER]:
             raise KafkaStorageError(f"{path} has no footer, so it is incomplete")
         return batches
 
     def write(self, snapshot: SnapshotId, records: Iterator[StateRecord], *, contained_ms: int, now_ms: int) -> None:
         """Write a snapshot; durable on return. `contained_ms` is the time of its last record. Raises `OSError`."""
-        header = [(SNAPSHOT_HEADER, self._control.snapshot_header(contained_ms)), *sorted(self.voters.items())]
-        data = bytearray(control_batch(header, now_ms, 0, snapshot.epoch))
+        header = [
+            (ControlType.SNAPSHOT_HEADER, self._control.snapshot_header(contained_ms)),
+            *sorted(self.voters.items()),
+        ]
+        data = bytearray(kraft_control_batch(header, timestamp_ms=now_ms, base_offset=0, leader_epoch=snapshot.epoch))
         offset = len(header)
         for builder in _record_batches(records, now_ms, offset, snapshot.epoch):
             data += builder.build()
             offset += builder.count
-        data += control_batch([(SNAPSHOT_FOOTER, self._control.snapshot_footer)], now_ms, offset, snapshot.epoch)
+        data += kraft_control_batch(
+            [(ControlType.SNAPSHOT_FOOTER, self._control.snapshot_footer)],
+            timestamp_ms=now_ms,
+            base_offset=offset,
+            leader_epoch=snapshot.epoch,
+        )
         path = f"{self._path}/{snapshot.file_name}"
         self._filesystem.replace(path, bytes(data))
         self._filesystem.make_read_only(path)
@@ -115,19 +118,11 @@ class MetadataSnapshots:
         """Keep a control batch's voter records for future snapshots."""
         for record in batch.records():
             control_type = _control_type(record)
-            if control_type in (KRAFT_VERSION, KRAFT_VOTERS) and record.value is not None:
-                self.voters[control_type] = record.value
+            if control_type in (ControlType.KRAFT_VERSION, ControlType.KRAFT_VOTERS) and record.value is not None:
+                self.voters[ControlType(control_type)] = record.value
 
     def _names(self) -> Sequence[str]:
         return self._filesystem.list(self._path) if self._filesystem.exists(self._path) else ()
-
-
-def control_batch(bodies: Sequence[tuple[int, bytes]], now_ms: int, base_offset: int, epoch: int) -> bytes:
-    """Return a control batch of (control record type, value)."""
-    builder = BatchBuilder(is_control=True, base_offset=base_offset, leader_epoch=epoch)
-    for control_type, body in bodies:
-        builder.append(now_ms, _CONTROL_KEY.pack(0, control_type), body)
-    return builder.build()
 
 
 def control_types(batch: RecordBatch) -> list[int | None]:
