@@ -1,1 +1,1 @@
-"""Groups of consumers and others, and the offsets that they committed: state machines over `__consumer_offsets`."""
+"""The group coordinator: group membership and committed offsets, stored in `__consumer_offsets`."""

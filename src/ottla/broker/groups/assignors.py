@@ -1,13 +1,10 @@
-"""Server-side assignors (KIP-848): which member shall have which partitions. Pure functions.
+"""Server-side partition assignors (KIP-848), as pure functions.
 
-Results are equal to Kafka's for `range`, and for `uniform` among members that want the same topics; among members that
-want different ones the balance is as good, but who of several equals gets a partition may differ.
+* `uniform` balances the number of partitions per member and moves as few as possible.
+* `range` gives each member the same contiguous range of every topic, so that topics can be joined.
 
-* `uniform` evens out the number of partitions per member and leaves partitions where they are as long as it can;
-* `range` gives each member neighbouring partitions, the same numbers of every topic, so that topics can be joined.
-
-Members are served in the order in which they are handed in, topics likewise; Kafka's own order is that of its hash
-tables. A topic without partitions is not there: nobody gets it.
+Results equal Kafka's, except that `uniform` may break ties differently when subscriptions differ. Members and topics
+are processed in the given order; Kafka uses hash order.
 """
 
 from __future__ import annotations
@@ -20,7 +17,7 @@ from ottla.model import TopicId
 
 
 class TopicIdPartition(NamedTuple):
-    """One partition of a topic that is known by its id, so that a topic of the same name made later is another."""
+    """A partition identified by topic id, so that a recreated topic is distinct."""
 
     topic_id: TopicId
     partition: int
@@ -31,23 +28,23 @@ NO_PARTITIONS: Final[Assignment] = frozenset()
 
 
 class AssignableMember(NamedTuple):
-    """What an assignor knows of a member."""
+    """An assignor's view of a member."""
 
     instance_id: str | None
     topics: AbstractSet[TopicId]
-    """The topics that it wants and that are there."""
+    """The subscribed topics that exist."""
     assigned: AbstractSet[TopicIdPartition]
-    """What it was to have so far."""
+    """The previous target assignment."""
 
 
 Members = Mapping[str, AssignableMember]
 PartitionCounts = Mapping[TopicId, int]
-"""How many partitions each topic has that somebody wants."""
+"""The partition count of each subscribed topic."""
 Assignor = Callable[[Members, PartitionCounts], dict[str, Assignment]]
 
 
 def assign_range(members: Members, topics: PartitionCounts) -> dict[str, Assignment]:
-    """Give each member a run of every topic that it wants. Static members come first, so that they keep theirs."""
+    """Assign each member a range of every subscribed topic. Static members sort first, to keep their ranges."""
     ordered = sorted(members, key=lambda member_id: _range_order(member_id, members[member_id]))
     assigned: dict[str, list[TopicIdPartition]] = {member_id: [] for member_id in members}
     for topic_id, count in topics.items():
@@ -72,11 +69,11 @@ def _even_shares(count: int, shares: int) -> list[int]:
 
 
 def assign_uniform(members: Members, topics: PartitionCounts) -> dict[str, Assignment]:
-    """Even out how many partitions members have, and move as few as that takes."""
+    """Balance partition counts across members with as few moves as possible."""
     subscriptions = {frozenset(member.topics) for member in members.values()}
     if len(subscriptions) <= 1:
-        return _assign_alike(members, _all_partitions(topics, next(iter(subscriptions), frozenset())))
-    return _UnlikeAssignment(members, topics).assign()
+        return _assign_homogeneous(members, _all_partitions(topics, next(iter(subscriptions), frozenset())))
+    return _HeterogeneousAssignment(members, topics).assign()
 
 
 def _all_partitions(topics: PartitionCounts, wanted: Collection[TopicId]) -> list[TopicIdPartition]:
@@ -88,30 +85,30 @@ def _all_partitions(topics: PartitionCounts, wanted: Collection[TopicId]) -> lis
     ]
 
 
-def _assign_alike(members: Members, partitions: Sequence[TopicIdPartition]) -> dict[str, Assignment]:
-    """Assign to members that all want the same topics.
+def _assign_homogeneous(members: Members, partitions: Sequence[TopicIdPartition]) -> dict[str, Assignment]:
+    """Assign partitions when all members have the same subscription.
 
-    Everybody keeps up to its share; a share may be larger by one for as many members as there are partitions over.
-    Those who had a larger share keep it first; what is left of the larger shares goes to the last of those who lack.
+    Each member keeps partitions up to its quota. The remainder goes first to members that already hold an extra
+    partition, then to the last members below their quota.
     """
     if not members:
         return {}
     share, larger_shares = divmod(len(partitions), len(members))
     existing = frozenset(partitions)
     kept: dict[str, list[TopicIdPartition]] = {}
-    given_up: list[TopicIdPartition] = []
+    revoked: list[TopicIdPartition] = []
     lacking: list[str] = []
     for member_id, member in members.items():
         mine = sorted(member.assigned & existing)
         limit = share + (larger_shares > 0)
         kept[member_id], surplus = mine[:limit], mine[limit:]
-        given_up += surplus
+        revoked += surplus
         if len(mine) > share and larger_shares:
             larger_shares -= 1
         else:
             lacking.append(member_id)
     had = {partition for member in members.values() for partition in member.assigned}
-    free = iter([*(partition for partition in partitions if partition not in had), *given_up])
+    free = iter([*(partition for partition in partitions if partition not in had), *revoked])
     for position, member_id in enumerate(lacking):
         is_larger = len(lacking) - position <= larger_shares
         need = share + is_larger - len(kept[member_id])
@@ -119,11 +116,11 @@ def _assign_alike(members: Members, partitions: Sequence[TopicIdPartition]) -> d
     return {member_id: frozenset(mine) for member_id, mine in kept.items()}
 
 
-class _UnlikeAssignment:
-    """Assigns to members that want different topics.
+class _HeterogeneousAssignment:
+    """Assigns partitions when subscriptions differ.
 
-    Everybody keeps what it may have. What is free goes to whoever has least, the topics that fewest want first. Then
-    partitions move from who has more to who has less as long as that evens out two members.
+    Members keep their valid partitions. Unassigned partitions go to the least loaded subscriber, and partitions then
+    move while that improves the balance.
     """
 
     def __init__(self, members: Members, topics: PartitionCounts) -> None:
@@ -138,11 +135,11 @@ class _UnlikeAssignment:
 
     def assign(self) -> dict[str, Assignment]:
         self._keep()
-        # The most constrained topics first: their partitions have the fewest places to go.
+        # Topics with the fewest subscribers come first.
         ordered = sorted(self._topics, key=lambda topic_id: len(self._subscribers[topic_id]))
         for topic_id in ordered:
             self._fill(topic_id)
-        while any([self._even_out(topic_id) for topic_id in ordered]):
+        while any([self._rebalance_topic(topic_id) for topic_id in ordered]):
             pass
         assigned: dict[str, set[TopicIdPartition]] = {member_id: set() for member_id in self._members}
         for partition, owner in self._owners.items():
@@ -152,8 +149,8 @@ class _UnlikeAssignment:
     def _keep(self) -> None:
         for member_id, member in self._members.items():
             for partition in member.assigned:
-                is_there = partition.partition < self._topics.get(partition.topic_id, 0)
-                if is_there and partition.topic_id in member.topics and partition not in self._owners:
+                exists = partition.partition < self._topics.get(partition.topic_id, 0)
+                if exists and partition.topic_id in member.topics and partition not in self._owners:
                     self._give(partition, member_id)
 
     def _fill(self, topic_id: TopicId) -> None:
@@ -162,8 +159,8 @@ class _UnlikeAssignment:
             if partition not in self._owners:
                 self._give(partition, self._least_loaded(topic_id))
 
-    def _even_out(self, topic_id: TopicId) -> bool:
-        """Move this topic's partitions, the last first, to members with at least two less; say whether any moved."""
+    def _rebalance_topic(self, topic_id: TopicId) -> bool:
+        """Move partitions to subscribers with at least two fewer; return whether any moved."""
         has_moved = False
         for number in reversed(range(self._topics[topic_id])):
             partition = TopicIdPartition(topic_id, number)
@@ -183,4 +180,4 @@ class _UnlikeAssignment:
 
 
 ASSIGNORS: Final[Mapping[str, Assignor]] = {"uniform": assign_uniform, "range": assign_range}
-"""The assignors that there are, by the names that members and settings use."""
+"""Assignors by the name used in requests and settings."""

@@ -1,12 +1,10 @@
-"""`GroupCoordinator`: the door to all groups. Finds a group's shard and has the right state machine decide.
+"""`GroupCoordinator`: routes each group request to the group's shard and protocol.
 
-A group lives in the partition of `__consumer_offsets` that Kafka's hash of its id gives. The shards are loaded when the
-broker starts, or made with the topic, which is created when somebody first looks for a coordinator. Where there is no
-shard for a group, `NotCoordinator` sends clients to look for it, which makes it. A partition that cannot be loaded has
-no shard until the next start, as in Kafka: its groups are answered `NotCoordinator`, and nothing is written to it.
+A group belongs to the `__consumer_offsets` partition given by Kafka's hash of its id. Without a loaded shard, requests
+fail with `NotCoordinator`; the client's next FindCoordinator creates the topic if it is missing.
 
-How a kind of group plugs in: `group.Group` is what it shows to everybody; its protocol class registers with each shard
-what its records do (`_Kinds`); requests of classic members go to the protocol of the kind that their group has.
+To add a group type, implement `group.Group` and add a protocol class to `_Protocols` that registers its record types
+with the shard.
 """
 
 from __future__ import annotations
@@ -66,19 +64,19 @@ MINUTE_MS: Final = 60_000
 
 
 @dataclass(frozen=True, slots=True)
-class _Kinds:
-    """A shard with the protocols of all kinds of groups in it."""
+class _Protocols:
+    """A shard and the protocol implementations that operate on it."""
 
     shard: GroupShard
     classic: ClassicProtocol
     consumer: ConsumerProtocol
     offset_commits: OffsetCommits
     classic_members: ClassicMembers
-    """Members of consumer groups that speak the classic protocol."""
+    """Consumer group members that use the classic protocol."""
 
 
 class GroupCoordinator:
-    """Serves all groups of this broker. Runs on its loop; nothing waits, answers that must wait are called back."""
+    """Serves this broker's groups. Never blocks: responses that must wait are delivered by callback."""
 
     def __init__(
         self,
@@ -89,17 +87,14 @@ class GroupCoordinator:
         lead: Callable[[Shard], int],
         is_read_only: bool = False,
     ) -> None:
-        """`lead` returns the leader epoch of a shard's partition, recorded before the first append to it.
-
-        With `is_read_only` there are groups as ever, but offsets are neither committed, deleted nor expired.
-        """
+        """With `is_read_only`, groups work as usual but offsets are never committed, deleted or expired."""
         self._is_read_only = is_read_only
         self._store = store
         self._services = services
         self._settings = GroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
         self._lead = lead
-        self._kinds: list[_Kinds | None] = []
+        self._kinds: list[_Protocols | None] = []
         """By partition; None for one that could not be loaded."""
         self._expiry: Deadline = services.deadline(self._expire_offsets)
 
@@ -127,10 +122,10 @@ class GroupCoordinator:
         kinds = list(self._loaded())
         self._kinds = []
         self._expiry.cancel()
-        for kind in kinds:
-            kind.shard.close()
+        for protocols in kinds:
+            protocols.shard.close()
 
-    def _load_shard(self, number: int) -> _Kinds | None:
+    def _load_shard(self, number: int) -> _Protocols | None:
         kinds = self._make_shard(number)
         try:
             kinds.shard.load()
@@ -139,11 +134,11 @@ class GroupCoordinator:
             return None
         return kinds
 
-    def _make_shard(self, number: int) -> _Kinds:
+    def _make_shard(self, number: int) -> _Protocols:
         shard = GroupShard(Shard(OFFSETS_TOPIC, number), self._store, lead=self._lead, make_simple_group=ClassicGroup)
         classic = ClassicProtocol(shard, self._services)
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
-        return _Kinds(
+        return _Protocols(
             shard,
             classic,
             consumer,
@@ -157,19 +152,19 @@ class GroupCoordinator:
             raise NotCoordinator
         return coordinator_partition(group_id, len(self._kinds))
 
-    def _kind(self, group_id: str) -> _Kinds:
+    def _protocols_of(self, group_id: str) -> _Protocols:
         number = self.partition_of(group_id)
-        kind = self._kinds[number]
-        if kind is None:
+        protocols = self._kinds[number]
+        if protocols is None:
             raise NotCoordinator(f"{OFFSETS_TOPIC}-{number} could not be loaded at the start: see the broker's log")
-        return kind
+        return protocols
 
-    def _loaded(self) -> Iterator[_Kinds]:
-        return (kind for kind in self._kinds if kind is not None)
+    def _loaded(self) -> Iterator[_Protocols]:
+        return (protocols for protocols in self._kinds if protocols is not None)
 
     def find(self, group_id: str) -> Group | None:
-        """Return a group of any kind. Raises `NotCoordinator`."""
-        return self._kind(group_id).shard.groups.get(group_id)
+        """Return a group of any type, or None. Raises `NotCoordinator`."""
+        return self._protocols_of(group_id).shard.groups.get(group_id)
 
     def _get(self, group_id: str) -> Group:
         group = self.find(group_id)
@@ -178,117 +173,117 @@ class GroupCoordinator:
         return group
 
     def groups(self) -> Iterator[Group]:
-        """All groups, but those that could not be loaded."""
-        return (group for kind in self._loaded() for group in kind.shard.groups.values())
+        """Iterate over the groups of all loaded shards."""
+        return (group for protocols in self._loaded() for group in protocols.shard.groups.values())
 
     # -- classic members ------------------------------------------------------------------------------------------
 
     def join(self, request: JoinRequest, reply: JoinReply) -> None:
-        """JoinGroup. The answer comes with the next generation."""
+        """Handle JoinGroup; `reply` is called when the next generation starts."""
         try:
             self._check_join(request)
         except KafkaError as error:
             reply(JoinOutcome(member_id=request.member_id, error=error))
             return
         try:
-            kind = self._kind(request.group_id)
-            group = self._consumer_group_to_join(kind, request.group_id)
+            protocols = self._protocols_of(request.group_id)
+            group = self._consumer_group_to_join(protocols, request.group_id)
         except KafkaError as error:
             reply(JoinOutcome(member_id="", error=error))
             return
-        if isinstance(kind.shard.groups.get(request.group_id), ForeignGroup):
+        if isinstance(protocols.shard.groups.get(request.group_id), ForeignGroup):
             reply(JoinOutcome(member_id="", error=InconsistentGroupProtocol()))
             return
         if group is None:
-            kind.classic.join(request, reply)
+            protocols.classic.join(request, reply)
         else:
-            kind.classic_members.join(group, request, reply)
+            protocols.classic_members.join(group, request, reply)
 
-    def _consumer_group_to_join(self, kind: _Kinds, group_id: str) -> ConsumerGroup | None:
-        """Return the consumer group that a classic member joins; one without members makes way for a classic group."""
-        group = kind.consumer.find(group_id)
+    def _consumer_group_to_join(self, protocols: _Protocols, group_id: str) -> ConsumerGroup | None:
+        """Return the consumer group that a classic member joins. An empty one is replaced by a classic group."""
+        group = protocols.consumer.find(group_id)
         if group is None or not group.is_empty:
             return group
-        _commit(kind.shard, group.tombstones())
+        _commit(protocols.shard, group.tombstones())
         return None
 
     def sync(self, request: SyncRequest, reply: SyncReply) -> None:
-        """SyncGroup. The answer comes when the leader has assigned."""
+        """Handle SyncGroup; `reply` is called once the leader has sent the assignment."""
         try:
-            kind = self._kind_for_member(request.group_id)
+            protocols = self._protocols_for_member(request.group_id)
         except KafkaError as error:
             reply(SyncOutcome(error=error))
             return
-        group = kind.consumer.find(request.group_id)
+        group = protocols.consumer.find(request.group_id)
         if group is None:
-            kind.classic.sync(request, reply)
+            protocols.classic.sync(request, reply)
         else:
-            kind.classic_members.sync(group, request, reply)
+            protocols.classic_members.sync(group, request, reply)
 
     def heartbeat(self, group_id: str, member_id: str, group_instance_id: str | None, generation_id: int) -> None:
-        """Heartbeat. Raises what the member must know."""
-        kind = self._kind_for_member(group_id)
-        group = kind.consumer.find(group_id)
+        """Handle Heartbeat. Raises the error to return to the member."""
+        protocols = self._protocols_for_member(group_id)
+        group = protocols.consumer.find(group_id)
         if group is None:
-            kind.classic.heartbeat(group_id, member_id, group_instance_id, generation_id)
+            protocols.classic.heartbeat(group_id, member_id, group_instance_id, generation_id)
         else:
-            kind.classic_members.heartbeat(group, member_id, group_instance_id, generation_id)
+            protocols.classic_members.heartbeat(group, member_id, group_instance_id, generation_id)
 
     def leave(
         self, group_id: str, leaving: Sequence[LeavingMember], reply: Callable[[list[LeaveOutcome]], None]
     ) -> None:
-        """LeaveGroup. Raises what concerns no member in particular."""
-        kind = self._kind_for_member(group_id)
-        group = kind.consumer.find(group_id)
+        """Handle LeaveGroup. Raises request-level errors; member errors go to `reply`."""
+        protocols = self._protocols_for_member(group_id)
+        group = protocols.consumer.find(group_id)
         if group is None:
-            kind.classic.leave(group_id, leaving, reply)
+            protocols.classic.leave(group_id, leaving, reply)
         else:
-            kind.classic_members.leave(group, leaving, reply)
+            protocols.classic_members.leave(group, leaving, reply)
 
     def _check_join(self, request: JoinRequest) -> None:
-        """Raise what is wrong with the request itself, whoever coordinates the group."""
+        """Validate the parts of the request that do not depend on the group."""
         if not request.group_id:
-            raise InvalidGroupId("only offsets can be committed without a group id")
+            raise InvalidGroupId("the group id must not be empty")
         shortest = self._services.integer("group.min.session.timeout.ms")
         longest = self._services.integer("group.max.session.timeout.ms")
         if not shortest <= request.session_timeout_ms <= longest:
-            raise InvalidSessionTimeout(f"session timeouts are between {shortest} and {longest} ms here")
+            raise InvalidSessionTimeout(f"session timeout of {request.session_timeout_ms} ms is not between {shortest} and {longest} ms")
 
-    def _kind_for_member(self, group_id: str) -> _Kinds:
+    def _protocols_for_member(self, group_id: str) -> _Protocols:
         if not group_id:
-            raise InvalidGroupId("only offsets can be committed without a group id")
-        return self._kind(group_id)
+            raise InvalidGroupId("the group id must not be empty")
+        return self._protocols_of(group_id)
 
     # -- members of consumer groups -------------------------------------------------------------------------------
 
     def consumer_heartbeat(self, beat: Heartbeat, reply: HeartbeatReply) -> None:
-        """ConsumerGroupHeartbeat: join, go on, leave. The answer comes when what it says is durable."""
+        """Handle ConsumerGroupHeartbeat; `reply` is called once the result is durable."""
         try:
             self._check_consumer_groups_are_served()
             check_heartbeat(beat, self._settings.assignors)
-            kind = self._kind(beat.group_id)
+            protocols = self._protocols_of(beat.group_id)
         except KafkaError as error:
             reply(error)
         else:
-            kind.consumer.heartbeat(beat, reply)
+            protocols.consumer.heartbeat(beat, reply)
 
     def describe_consumer(self, group_id: str) -> DescribedConsumerGroup:
-        """Return a consumer group.
+        """Describe a consumer group.
 
-        Raises `GroupIdNotFound`, also for a group of another kind, `NotCoordinator`, and `UnsupportedVersion` where
-        `group.version` has the new protocol switched off.
+        Raises `GroupIdNotFound` (also for another group type), `NotCoordinator`, or `UnsupportedVersion` if the
+        consumer protocol is disabled.
         """
         self._check_consumer_groups_are_served()
         if not group_id:
             raise InvalidGroupId
-        return describe_consumer_group(self._kind(group_id).consumer.get(group_id), self._topics, self._settings)
+        return describe_consumer_group(self._protocols_of(group_id).consumer.get(group_id), self._topics, self._settings)
 
     def _check_consumer_groups_are_served(self) -> None:
         if not self._settings.are_consumer_groups_served:
-            raise UnsupportedVersion("groups of the new protocol are switched off here")
+            raise UnsupportedVersion("the consumer group protocol is disabled; use group.protocol=classic")
 
     def on_topics_changed(self, *, are_new: bool) -> None:
-        """Topics were created (`are_new`), deleted, or have more partitions."""
+        """Note that topics were created (`are_new`), deleted or given more partitions."""
         self._topics.on_topics_changed(are_new=are_new)
 
     # -- offsets --------------------------------------------------------------------------------------------------
@@ -302,37 +297,36 @@ class GroupCoordinator:
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
     ) -> None:
-        """Keep offsets; the answer, in the order of `offsets`, comes when they are durable.
+        """Commit offsets; `reply` gets one outcome per offset once they are durable.
 
-        Raises what concerns all of them: `GroupIdNotFound` for a member of a group that is not there, or
-        `IllegalGeneration` if it does not know member epochs, and what `Group.check_offset_commit` raises.
+        Raises request-level errors, see `OffsetCommits.commit`.
         """
         if self._is_read_only:
             raise refuse_change()
-        commits = self._kind(group_id).offset_commits
+        commits = self._protocols_of(group_id).offset_commits
         commits.commit(group_id, claim, offsets, reply, expire_timestamp_ms=expire_timestamp_ms)
 
     def check_offset_fetch(self, group_id: str, claim: MemberClaim) -> None:
-        """Raise what keeps somebody from reading a group's offsets."""
+        """Raise if the claimed member may not fetch the group's offsets."""
         group = self.find(group_id)
         if group is not None:
             group.check_offset_fetch(claim)
 
     def committed_offset(self, group_id: str, partition: TopicPartition) -> CommittedOffset | None:
-        """Return a group's offset; None where it has none."""
-        return self._kind(group_id).shard.offsets.find(group_id, partition.topic, partition.partition)
+        """Return a group's committed offset, or None."""
+        return self._protocols_of(group_id).shard.offsets.find(group_id, partition.topic, partition.partition)
 
     def committed_offsets(self, group_id: str) -> Mapping[str, Mapping[int, CommittedOffset]]:
         """Return all offsets of a group, by topic and partition."""
-        return self._kind(group_id).shard.offsets.of_group(group_id)
+        return self._protocols_of(group_id).shard.offsets.of_group(group_id)
 
     def is_offset_pending(self, group_id: str, partition: TopicPartition) -> bool:
-        """True while an open transaction is about to move this offset."""
-        return self._kind(group_id).shard.offsets.is_pending(group_id, partition.topic, partition.partition)
+        """Return whether an open transaction has committed an offset for this partition."""
+        return self._protocols_of(group_id).shard.offsets.is_pending(group_id, partition.topic, partition.partition)
 
     def when_durable(self, group_id: str, done: Callable[[KafkaError | None], None]) -> None:
-        """Call `done` once what the group's shard has decided so far is durable; answers about it wait for that."""
-        self._kind(group_id).shard.when_durable(done)
+        """Call `done` once all records appended to the group's shard so far are durable."""
+        self._protocols_of(group_id).shard.when_durable(done)
 
     def delete_offsets(
         self,
@@ -340,19 +334,16 @@ class GroupCoordinator:
         partitions: Sequence[TopicPartition],
         reply: Callable[[list[KafkaError | None]], None],
     ) -> None:
-        """Forget offsets; the answer is in the order of `partitions`. Raises what concerns the whole group."""
-        kind = self._kind_for_member(group_id)
+        """Delete offsets; `reply` gets one outcome per partition. Raises group-level errors."""
+        protocols = self._protocols_for_member(group_id)
         if self._is_read_only:
             raise refuse_change()
-        kind.offset_commits.delete(self._get(group_id), partitions, reply)
+        protocols.offset_commits.delete(self._get(group_id), partitions, reply)
 
     # -- groups as a whole ----------------------------------------------------------------------------------------
 
     def list_groups(self, states: Iterable[str] = (), types: Iterable[str] = ()) -> list[Group]:
-        """Return the groups in one of these states and of one of these types, in any case; no filter lets all pass.
-
-        A group of a kind that has no name here is left out.
-        """
+        """Return the groups that match the case-insensitive filters. Groups of unknown types are omitted."""
         wanted_states = {state.lower() for state in states}
         wanted_types = {group_type.lower() for group_type in types}
         return [
@@ -364,7 +355,7 @@ class GroupCoordinator:
         ]
 
     def describe_classic(self, group_id: str) -> ClassicGroup:
-        """Return a classic group. Raises `GroupIdNotFound`, also for a group of another kind, and `NotCoordinator`."""
+        """Return a classic group. Raises `GroupIdNotFound` (also for another group type) or `NotCoordinator`."""
         if not group_id:
             raise InvalidGroupId
         group = self._get(group_id)
@@ -373,27 +364,27 @@ class GroupCoordinator:
         return group
 
     def delete_group(self, group_id: str, reply: Callable[[KafkaError | None], None]) -> None:
-        """Delete a group that nobody is in, with its offsets."""
+        """Delete an empty group and its offsets."""
         if not group_id:
             reply(InvalidGroupId())
             return
         try:
             if self._is_read_only:
                 raise refuse_change()
-            self._kind(group_id).offset_commits.delete_group(self._get(group_id), reply)
+            self._protocols_of(group_id).offset_commits.delete_group(self._get(group_id), reply)
         except KafkaError as error:
             reply(error)
 
     def forget_topics(self, topics: Iterable[str]) -> None:
-        """Topics were deleted: their offsets go, in all groups."""
+        """Delete all groups' offsets for deleted topics."""
         names = list(topics)
-        for kind in self._loaded():
-            kind.offset_commits.forget_topics(names)
+        for protocols in self._loaded():
+            protocols.offset_commits.forget_topics(names)
 
     def _expire_offsets(self) -> None:
         self._expiry.set(self._services.integer("offsets.retention.check.interval.ms"))
-        for kind in self._loaded():
-            kind.offset_commits.expire()
+        for protocols in self._loaded():
+            protocols.offset_commits.expire()
 
 
 @contextmanager

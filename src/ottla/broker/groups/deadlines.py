@@ -1,9 +1,8 @@
-"""`Deadline`: a moment that is moved away again and again, such as the end of a member's session.
+"""`Deadline`: a timeout that is extended often, such as a member's session.
 
-Moving it costs no more than an assignment: its one timer stays where it is, and looks when it fires whether it was in
-vain. A loop that was held up does not count against anybody: who missed a deadline meanwhile gets the lost time back,
-since what would have kept the deadline may wait to be read. All in all no more than the deadline's own length, so that
-an overloaded broker still notices who is gone.
+Extending it is one assignment: the timer stays in the heap and reschedules itself if it fires early. Event-loop lag
+extends the deadline, because the heartbeat may be waiting in a socket. That grace is limited to the timeout's length,
+so an overloaded broker still detects dead members.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ from typing import Final
 from ottla.clock import Clock, Timer, Timers
 
 TOLERATED_LAG_SECONDS: Final = 0.05
-"""Timers are never quite exact; only more than this is a loop that was held up."""
+"""Lag up to this is ordinary timer jitter."""
 
 
 class Deadline:
-    """Calls `expire` once when it has passed. One that was never set, or was cancelled, never does."""
+    """Calls `expire` once when the deadline passes, unless it is cancelled."""
 
     __slots__ = ("_at", "_clock", "_expire", "_grace", "_timer", "_timers")
 
@@ -35,29 +34,29 @@ class Deadline:
         return self._timer is not None
 
     def set(self, milliseconds: int) -> None:
-        """Expire so long from now, and not when it was set to before."""
+        """Expire `milliseconds` from now, replacing the previous deadline."""
         self._grace = milliseconds / 1000
         self._at = self._clock.monotonic() + self._grace
         if self._timer is not None:
             if self._timer.deadline <= self._at:
                 return
             self._timer.cancel()
-        self._timer = self._timers.call_at(self._at, self._look)
+        self._timer = self._timers.call_at(self._at, self._on_timer)
 
     def cancel(self) -> None:
-        """Never expire, unless it is set again."""
+        """Disarm the deadline until it is set again."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self) -> None:
+    def _on_timer(self) -> None:
         now = self._clock.monotonic()
         lost = min(self._timers.lag_seconds, self._grace)
         if self._at <= now and lost > TOLERATED_LAG_SECONDS:
             self._grace -= lost
             self._at = now + lost
         if self._at > now:
-            self._timer = self._timers.call_at(self._at, self._look)
+            self._timer = self._timers.call_at(self._at, self._on_timer)
         else:
             self._timer = None
             self._expire()

@@ -1,11 +1,7 @@
-"""`ForeignGroup`: a group of a kind that is not served here, as another broker left it in the log.
+"""`ForeignGroup`: a group of an unsupported type that another broker left in the log.
 
-Share groups (KIP-932), streams groups (KIP-1071), and kinds that only their records tell of. Such a group keeps its
-name, its records and its offsets until a broker that serves it takes the log over: nobody joins it, commits to it or
-deletes it, and nothing of it expires. What is answered is what Kafka 4.4 answers about a group of another kind, or
-about one that has members.
-
-Made when a shard is loaded, and never changed: nothing here writes records of its kind.
+Its id, records and offsets are preserved for a broker that supports it: it cannot be joined, committed to or deleted,
+and never expires. Requests get the errors that Kafka 4.4 returns for a group of another type or a non-empty group.
 """
 
 from __future__ import annotations
@@ -36,7 +32,7 @@ SERVED_TYPES: Final = frozenset({0, *range(1, 9), 16})
 TYPE_BYTES: Final = 2
 GROUP_AT: Final = 4
 RECONCILED: Final = 1
-"""The state of a streams group's member that has what it shall have."""
+"""The state of a streams member that has reached its target assignment."""
 EMPTY: Final = "Empty"
 NOT_READY: Final = "NotReady"
 ASSIGNING: Final = "Assigning"
@@ -53,7 +49,7 @@ def record_type(key: bytes) -> int:
 
 
 def group_id_in(key: bytes) -> str | None:
-    """Return the group that a record belongs to, of any type: the id follows the type. None where it cannot be read."""
+    """Return the group id, which follows the record type in every key; None if it is unreadable."""
     end = GROUP_AT + int.from_bytes(key[TYPE_BYTES:GROUP_AT], "big")
     if not GROUP_AT < end <= len(key):
         return None
@@ -64,7 +60,7 @@ def group_id_in(key: bytes) -> str | None:
 
 
 class ForeignGroup:
-    """A `Group` that is kept as it is."""
+    """A read-only `Group`."""
 
     __slots__ = ("_group_id", "_group_type", "_state_name")
 
@@ -88,39 +84,39 @@ class ForeignGroup:
 
     @property
     def state_name(self) -> str:
-        """What it was when it was last served; `Unknown` where its records do not tell."""
+        """The last stored state, or `Unknown`."""
         return self._state_name
 
     @property
     def is_empty(self) -> bool:
-        """Never: it neither goes nor makes way."""
+        """Always False, so that the group is never deleted or replaced."""
         return False
 
     def is_subscribed_to(self, topic: str) -> bool:
-        """What it reads is not known here, so that all its offsets stay."""
+        """Always True: subscriptions are unknown, so all offsets are retained."""
         return True
 
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
-        """Only members of streams groups commit, and whose sessions are kept elsewhere is no member here."""
+        """Reject every commit, since this broker tracks none of the group's members."""
         if self._group_type is GroupType.STREAMS:
             raise UnknownMemberId(self._refusal)
         raise GroupIdNotFound(self._refusal)
 
     def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
-        """Nobody comes so far."""
+        """Unreachable: `check_offset_commit` always raises."""
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:
-        """Anybody may ask but who says to be a member of a streams group."""
+        """Reject requests that claim membership of a streams group."""
         if self._group_type is GroupType.STREAMS and (claim.epoch >= 0 or claim.member_id):
             raise UnknownMemberId(self._refusal)
 
     def check_offset_delete(self) -> None:
-        """Of streams groups each topic is refused on its own, as one that it reads."""
+        """Reject the request, except for streams groups, where each topic is rejected as subscribed."""
         if self._group_type is not GroupType.STREAMS:
             raise GroupIdNotFound(self._refusal)
 
     def check_delete(self) -> None:
-        """An empty one could go, but what else belongs to it, as share groups' state, is not known here."""
+        """Reject deletion even if empty, because related state may exist in other topics."""
         if self._state_name in (EMPTY, UNKNOWN):
             raise GroupIdNotFound(self._refusal)
         raise NonEmptyGroup(self._refusal)
@@ -129,17 +125,17 @@ class ForeignGroup:
         return None
 
     def touch(self, member_id: str) -> None:
-        """It has no sessions here."""
+        """Do nothing: the group has no sessions."""
 
     def tombstones(self) -> list[CoordinatorRecord]:
-        raise AssertionError("what is not served is not removed")
+        raise AssertionError("groups of unsupported types are never deleted")
 
     def close(self) -> None:
-        """It has no timers and nobody waits."""
+        """Do nothing: the group has no timers or waiting requests."""
 
     @property
     def _refusal(self) -> str:
-        return f"group {self._group_id} is of type {self._group_type.value}, which is not served here"
+        return f"group {self._group_id} is of type {self._group_type.value}, which this broker does not support"
 
 
 def _group_type(record_types: Iterable[int]) -> GroupType:
@@ -159,7 +155,7 @@ def _state_name(group_type: GroupType, records: Sequence[StoredRecord]) -> str:
 
 
 def _streams_state_name(records: Sequence[StoredRecord]) -> str:
-    """The state of a streams group with members, as Kafka finds it: it is ready when its topology was found valid."""
+    """Derive a non-empty streams group's state as Kafka does; it is ready once its topology is validated."""
     epoch = assignment_epoch = 0
     validated_epoch = topology_epoch = -1
     member_states: list[tuple[int, int]] = []

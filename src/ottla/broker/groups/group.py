@@ -1,8 +1,7 @@
-"""What every group is to the coordinator, whatever its protocol: the seam at which kinds of groups plug in.
+"""The interface that every group type implements.
 
-A kind of group that is served (classic, consumer) brings a class that is a `Group`, and a class per shard
-that says what its records do when they are replayed (`GroupShard.on_replay`) and what happens once all are loaded.
-Offsets, listing, deletion and expiry work on any `Group`; those of kinds that are not served are `ForeignGroup`s.
+A group type provides a `Group` class and a per-shard protocol class that replays its records (`GroupShard.on_replay`).
+Offsets, listing, deletion and expiry work on any `Group`.
 """
 
 from __future__ import annotations
@@ -16,29 +15,29 @@ from ottla.protocol.internal.framing import CoordinatorRecord
 
 
 class GroupType(StrEnum):
-    """The kinds of groups, spelled as in ListGroups."""
+    """Group types, spelled as in ListGroups."""
 
     CLASSIC = "classic"
     CONSUMER = "consumer"
     SHARE = "share"
     STREAMS = "streams"
     UNKNOWN = "unknown"
-    """Kinds that no release had when this was written; not listed."""
+    """A type introduced by a newer Kafka; never listed."""
 
 
 class MemberClaim(NamedTuple):
-    """Who somebody says to be. Nobody in particular: the defaults."""
+    """The membership that a request claims. The defaults mean no member."""
 
     member_id: str = ""
     epoch: int = -1
     """The generation (classic) or the member epoch (KIP-848)."""
     group_instance_id: str | None = None
     knows_member_epochs: bool = True
-    """False for requests from before KIP-848, whose senders do not know what a member epoch is."""
+    """False for request versions that predate KIP-848."""
 
 
 class Group(Protocol):
-    """A group, of any kind."""
+    """A group of any type."""
 
     @property
     def group_id(self) -> str: ...
@@ -56,19 +55,19 @@ class Group(Protocol):
 
     @property
     def is_empty(self) -> bool:
-        """True when nobody is in it, so that it may be deleted and its offsets may expire."""
+        """Whether the group has no members, so that it may be deleted and its offsets may expire."""
 
     def is_subscribed_to(self, topic: str) -> bool:
-        """True when a member wants `topic`, whose offsets must then stay."""
+        """Return whether a member subscribes to `topic`, whose offsets must then be retained."""
 
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
-        """Raise what keeps this somebody from committing offsets now."""
+        """Raise if the claimed member may not commit offsets now."""
 
     def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
-        """Raise what keeps this somebody from committing for these partitions, all of them or none."""
+        """Raise unless the claimed member may commit all of these partitions."""
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:
-        """Raise what keeps this somebody from reading offsets now."""
+        """Raise if the claimed member may not fetch offsets now."""
 
     def check_offset_delete(self) -> None:
         """Raise `NonEmptyGroup` when offsets may not be deleted now."""
@@ -77,13 +76,13 @@ class Group(Protocol):
         """Raise `NonEmptyGroup` when the group may not be deleted now."""
 
     def retention_start_ms(self, commit_timestamp_ms: int) -> int | None:
-        """From when on the retention time of an offset counts that was committed at a time; None: not yet."""
+        """Return when the retention period of an offset starts, or None if it has not started."""
 
     def touch(self, member_id: str) -> None:
-        """A member was heard of otherwise than by its heartbeat; where that counts, its session goes on."""
+        """Note activity other than a heartbeat, which extends the session in some protocols."""
 
     def tombstones(self) -> list[CoordinatorRecord]:
-        """Records that remove all that the log has of this group, its offsets aside."""
+        """Return the records that delete the group, excluding its offsets."""
 
     def close(self) -> None:
-        """The group is gone, or this broker stops: cancel its timers, send away who waits."""
+        """Cancel timers and fail waiting requests, on deletion or unload."""

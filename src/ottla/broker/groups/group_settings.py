@@ -1,4 +1,4 @@
-"""Settings of one group (GROUP resources, KIP-848), over those that the broker has for all groups."""
+"""Per-group settings (GROUP resources, KIP-848), with the broker's settings as defaults."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from ottla.config.group_settings import within_bounds
 from ottla.config.resource_type import ResourceType
 
 GROUP_VERSION: Final = "group.version"
-"""The feature whose level 1 brings the new protocol."""
+"""Level 1 of this feature enables the consumer protocol."""
 
 
 class GroupSettings:
-    """Answers as of now: settings of groups and brokers change at run time."""
+    """A live view: group and broker settings can change at run time."""
 
     __slots__ = ("_broker", "_view")
 
@@ -25,17 +25,14 @@ class GroupSettings:
         self._broker = broker
 
     def integer(self, group_id: str, setting: str) -> int:
-        """The value of a group's setting; of `group.` and its name where the group has none of its own.
-
-        What a group set while the broker allowed more, or less, counts as far as it does now.
-        """
+        """Return a group's setting, clamped to the broker's current bounds, or the broker's `group.<setting>`."""
         broker_value = self._broker.values.integer
         own = self._view.configs(ResourceType.GROUP, group_id).get(setting)
         return broker_value(f"group.{setting}") if own is None else within_bounds(setting, int(own), broker_value)
 
     @property
     def are_consumer_groups_served(self) -> bool:
-        """Whether there may be groups of the new protocol: the cluster's feature level says so, and the settings."""
+        """Whether both the feature level and the settings enable the consumer protocol."""
         protocols = self._broker.values.items("group.coordinator.rebalance.protocols")
         return self._view.features.get(GROUP_VERSION, 0) > 0 and "consumer" in (name.lower() for name in protocols)
 
@@ -57,5 +54,5 @@ class GroupSettings:
 
     @property
     def migration_policy(self) -> str:
-        """Which kinds of groups may become the other: `bidirectional`, `upgrade`, `downgrade` or `disabled`."""
+        """The allowed group type conversions: `bidirectional`, `upgrade`, `downgrade` or `disabled`."""
         return (self._broker.values.text("group.consumer.migration.policy") or "").lower()

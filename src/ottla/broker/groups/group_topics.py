@@ -1,7 +1,6 @@
-"""Topics as consumer groups see them: ids, partition counts, and a hash by which a change is noticed.
+"""Topic metadata for groups: ids, partition counts and a hash that detects changes.
 
-`version` rises with every change of topics; whoever remembers the version that it has seen needs to look again only
-when that differs.
+`version` increases with every topic change, so callers can skip work while it is unchanged.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from ottla.model import TopicId
 
 
 class GroupTopics:
-    """A live view of the metadata. `on_topics_changed` keeps it so."""
+    """A live view of the metadata, invalidated by `on_topics_changed`."""
 
     __slots__ = ("_hashes", "_view", "new_topics_version", "version")
 
@@ -23,17 +22,17 @@ class GroupTopics:
         self._hashes: dict[TopicId, int] = {}
         self.version = 0
         self.new_topics_version = 0
-        """The version that last brought topics that were not there before, which patterns may match."""
+        """The last version that created topics, which patterns may match."""
 
     def on_topics_changed(self, *, are_new: bool) -> None:
-        """Topics were created (`are_new`), deleted, or have more partitions."""
+        """Note that topics were created (`are_new`), deleted or given more partitions."""
         self.version += 1
         self._hashes.clear()
         if are_new:
             self.new_topics_version = self.version
 
     def find(self, names: Iterable[str]) -> list[TopicImage]:
-        """Return those of the topics that there are, in the order of their names."""
+        """Return the named topics that exist, sorted by name."""
         return [topic for name in sorted(names) if (topic := self._view.topic(name)) is not None]
 
     def by_name(self, name: str) -> TopicImage | None:
@@ -48,7 +47,7 @@ class GroupTopics:
         return self._view.topic_names()
 
     def hash(self, names: Iterable[str]) -> int:
-        """Return what a group that wants these topics stores, to notice when they change."""
+        """Return the metadata hash of a subscription to these topics."""
         return hash_group((topic.name, self._hash(topic)) for topic in self.find(names))
 
     def _hash(self, topic: TopicImage) -> int:

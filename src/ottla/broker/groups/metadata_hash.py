@@ -1,7 +1,7 @@
-"""The hash by which a consumer group sees that its topics have changed, stored in the group's epoch record (KIP-1101).
+"""The hash of a group's subscribed topics, stored in its epoch record (KIP-1101).
 
-Equal to Kafka's, so that a group goes on without a new epoch when its log moves from one to the other: XXH3 over each
-topic's id, name and partitions with the racks of their replicas, then over these hashes in the order of topic names.
+It equals Kafka's, so moving a data directory between the two causes no rebalance: XXH3 over each topic's id, name,
+partitions and replica racks, then over those hashes in topic name order.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 import xxhash
 
 LAYOUT: Final = 0
-"""The first byte that is hashed; another layout would have another."""
+"""The layout version, which is the first byte hashed."""
 NO_TOPICS: Final = 0
 _INT: Final = struct.Struct("<i")
 _LONG: Final = struct.Struct("<Q")
@@ -40,6 +40,6 @@ def hash_group(topics: Iterable[tuple[str, int]]) -> int:
 
 
 def _text(text: str) -> bytes:
-    """A text as Java hashes one: its UTF-16 code units, then how many."""
+    """Encode a string as Kafka hashes it: UTF-16 code units, then their count."""
     encoded = text.encode("utf-16-le")
     return encoded + _INT.pack(len(encoded) // 2)

@@ -1,7 +1,7 @@
-"""`OffsetCommits`: what is done with committed offsets in one shard. They are kept, forgotten, and forgotten unasked.
+"""`OffsetCommits`: commits, deletes and expires the offsets of one shard.
 
-Decides which offsets of a request are kept and which go when; who may commit and what members still need is the
-group's to say. Answers are in the order that was asked in, and come when what they tell is durable.
+The group decides who may commit and which offsets are still needed. Outcomes are in request order and are delivered
+once durable.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _log = logging.getLogger(__name__)
 
 MINUTE_MS: Final = 60_000
 RECORDS_AT_ONCE: Final = 5_000
-"""Tombstones in one batch, at most, of those that nobody waits for."""
+"""The most tombstones per batch during cleanup."""
 
 Outcomes = list[KafkaError | None]
 
@@ -52,7 +52,7 @@ class OffsetCommits:
         self._shard = shard
         self._services = services
 
-    # -- asked for ------------------------------------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------------------------------------
 
     def commit(
         self,
@@ -63,9 +63,10 @@ class OffsetCommits:
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
     ) -> None:
-        """Keep offsets. Raises what concerns all of them: `GroupIdNotFound` for a member of no group, and more.
+        """Commit offsets; `reply` gets one outcome per offset.
 
-        Members from before KIP-848 do not know that a group may be unknown to its coordinator: `IllegalGeneration`.
+        Raises the errors of `Group.check_offset_commit`. A member of an unknown group gets `GroupIdNotFound`, or
+        `IllegalGeneration` in request versions that predate KIP-848.
         """
         group = self._shard.groups.get(group_id)
         if group is not None:
@@ -75,7 +76,7 @@ class OffsetCommits:
         elif claim.epoch >= 0:
             if not claim.knows_member_epochs:
                 raise IllegalGeneration
-            raise GroupIdNotFound(f"there is no group {group_id}")
+            raise GroupIdNotFound(f"group {group_id} not found")
         max_metadata_bytes = self._services.integer("offset.metadata.max.bytes")
         outcomes: Outcomes = [
             OffsetMetadataTooLarge() if len(one.metadata) > max_metadata_bytes else None for one in offsets
@@ -94,10 +95,10 @@ class OffsetCommits:
                 if refusal is None
             ]
         )
-        self._answer(outcomes, reply)
+        self._reply_when_durable(outcomes, reply)
 
     def delete(self, group: Group, partitions: Sequence[TopicPartition], reply: Callable[[Outcomes], None]) -> None:
-        """Forget offsets, but of topics that members read. Raises what concerns the whole group."""
+        """Delete offsets, except those of subscribed topics. Raises group-level errors."""
         group.check_offset_delete()
         outcomes: Outcomes = [
             GroupSubscribedToTopic() if group.is_subscribed_to(partition.topic) else None for partition in partitions
@@ -110,18 +111,18 @@ class OffsetCommits:
                 if refusal is None and partition in known
             ]
         )
-        self._answer(outcomes, reply)
+        self._reply_when_durable(outcomes, reply)
 
     def delete_group(self, group: Group, reply: Callable[[KafkaError | None], None]) -> None:
-        """Delete a group that nobody is in, with its offsets. Raises `NonEmptyGroup`, `NotCoordinator`."""
+        """Delete an empty group and its offsets. Raises `NonEmptyGroup` or `NotCoordinator`."""
         group.check_delete()
         partitions = self._shard.offsets.partitions_of(group.group_id)
-        forgotten = [offset_tombstone(group.group_id, partition) for partition in partitions]
-        self._commit([*forgotten, *group.tombstones()])
+        tombstones = [offset_tombstone(group.group_id, partition) for partition in partitions]
+        self._commit([*tombstones, *group.tombstones()])
         self._shard.when_durable(reply)
 
     def _commit(self, records: Sequence[CoordinatorRecord]) -> None:
-        """Commit what a client asked for. Raises what the client is told."""
+        """Append a request's records. Raises the error to return to the client."""
         try:
             self._shard.commit(records)
         except RecordListTooLarge as error:
@@ -129,17 +130,17 @@ class OffsetCommits:
         except KafkaError as error:
             raise coordinator_error(error) or error from error
 
-    def _answer(self, outcomes: Outcomes, reply: Callable[[Outcomes], None]) -> None:
+    def _reply_when_durable(self, outcomes: Outcomes, reply: Callable[[Outcomes], None]) -> None:
         self._shard.when_durable(
             lambda error: reply(outcomes if error is None else [outcome or error for outcome in outcomes])
         )
 
-    # -- unasked --------------------------------------------------------------------------------------------------
+    # -- cleanup ----------------------------------------------------------------------------------------------------
 
     def forget_topics(self, topics: Iterable[str]) -> None:
-        """Topics were deleted: their offsets go, in all groups."""
+        """Delete all groups' offsets for deleted topics."""
         offsets = self._shard.offsets
-        self._commit_unasked(
+        self._commit_cleanup(
             [
                 offset_tombstone(group_id, partition)
                 for topic in topics
@@ -149,10 +150,10 @@ class OffsetCommits:
         )
 
     def expire(self) -> None:
-        """Forget offsets whose time is over, and empty groups that have none."""
+        """Delete expired offsets, and empty groups that have none left."""
         retention_ms = self._services.integer("offsets.retention.minutes") * MINUTE_MS
         rule = ExpiryRule(retention_ms, self._services.clock.wall_ms())
-        self._commit_unasked([record for group in self._shard.groups.values() for record in self._expired(group, rule)])
+        self._commit_cleanup([record for group in self._shard.groups.values() for record in self._expired(group, rule)])
 
     def _expired(self, group: Group, rule: ExpiryRule) -> list[CoordinatorRecord]:
         offsets, group_id = self._shard.offsets, group.group_id
@@ -168,12 +169,12 @@ class OffsetCommits:
             records += group.tombstones()
         return records
 
-    def _commit_unasked(self, records: Sequence[CoordinatorRecord]) -> None:
+    def _commit_cleanup(self, records: Sequence[CoordinatorRecord]) -> None:
         try:
             for start in range(0, len(records), RECORDS_AT_ONCE):
                 self._shard.commit(records[start : start + RECORDS_AT_ONCE])
         except KafkaError:
-            _log.exception("records of groups are not stored", extra={"shard": str(self._shard.shard)})
+            _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.shard)})
 
 
 def _with_id(offset: OffsetToCommit) -> TopicIdPartition:

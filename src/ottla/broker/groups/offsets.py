@@ -1,7 +1,6 @@
-"""`CommittedOffsets`: how far groups have read, as one shard of `__consumer_offsets` knows it.
+"""`CommittedOffsets`: the committed offsets of one shard, changed only by replay.
 
-State only, changed by `replay`. Who may commit is the group's to say, how long offsets are kept its too; what records
-a commit makes is decided here. Offsets committed within a transaction wait beside the others until its end (KIP-447).
+Offsets committed in a transaction stay pending until its marker arrives (KIP-447).
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from ottla.protocol.internal.stored_offset import StoredOffset
 NO_EXPIRY: Final = -1
 VALUE_VERSION: Final = 4
 EXPIRING_VALUE_VERSION: Final = 1
-"""The only version that can say when an offset expires, which clients could up to OffsetCommit v4."""
+"""The only value version with an expiry timestamp, which clients could set up to OffsetCommit v4."""
 
 
 class CommittedOffset(NamedTuple):
-    """A committed position with what its committer noted about it.
+    """A committed offset and its metadata.
 
-    `record_offset` is where it stands in the log: of a plain and a transactional commit the later one counts.
+    `record_offset` is its position in the log: between a plain and a transactional commit, the later record wins.
     """
 
     offset: int = NO_OFFSET
@@ -56,7 +55,7 @@ def offset_record(group_id: str, partition: TopicPartition, committed: Committed
 
 
 def offset_tombstone(group_id: str, partition: TopicPartition) -> CoordinatorRecord:
-    """Return the record that forgets an offset."""
+    """Return the record that deletes an offset."""
     return CoordinatorRecord(_key(group_id, partition), None, -1)
 
 
@@ -81,29 +80,29 @@ class CommittedOffsets:
         return self._by_group.get(group_id, {})
 
     def count(self) -> int:
-        """How many offsets there are, those in open transactions aside."""
+        """Return the number of offsets, excluding pending ones."""
         return sum(len(topic) for group in self._by_group.values() for topic in group.values())
 
     def is_pending(self, group_id: str, topic: str, partition: int) -> bool:
-        """True while a transaction is open that commits an offset for this partition."""
+        """Return whether an open transaction has committed an offset for this partition."""
         return any(partition in groups.get(group_id, {}).get(topic, {}) for groups in self._pending.values())
 
     def has_pending(self, group_id: str) -> bool:
-        """True while a transaction is open that commits offsets of this group."""
+        """Return whether an open transaction has committed offsets for this group."""
         return any(group_id in groups for groups in self._pending.values())
 
     def groups_with(self, topic: str) -> list[str]:
-        """Groups that have an offset for a topic, also in an open transaction."""
-        places = [self._by_group, *self._pending.values()]
-        return list(dict.fromkeys(group for place in places for group, topics in place.items() if topic in topics))
+        """Return the groups with a committed or pending offset for `topic`."""
+        tables = [self._by_group, *self._pending.values()]
+        return list(dict.fromkeys(group for table in tables for group, topics in table.items() if topic in topics))
 
     def partitions_of(self, group_id: str, topic: str | None = None) -> list[TopicPartition]:
-        """Partitions that a group has an offset for, also in an open transaction; of one topic, or of all."""
-        places = [self._by_group, *self._pending.values()]
+        """Return the partitions with a committed or pending offset, optionally of one topic."""
+        tables = [self._by_group, *self._pending.values()]
         found = (
             TopicPartition(name, partition)
-            for place in places
-            for name, partitions in place.get(group_id, {}).items()
+            for table in tables
+            for name, partitions in table.get(group_id, {}).items()
             if topic is None or name == topic
             for partition in partitions
         )
@@ -126,7 +125,7 @@ class CommittedOffsets:
         assert isinstance(key, OffsetCommitKey)
         partition = TopicPartition(key.topic, key.partition)
         if value is None:
-            self._forget(key.group, partition)
+            self._delete(key.group, partition)
             return
         assert isinstance(value, OffsetCommitValue)
         committed = CommittedOffset(
@@ -138,46 +137,46 @@ class CommittedOffsets:
             value.topic_id,
             record_offset,
         )
-        place = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
-        place.setdefault(key.group, {}).setdefault(key.topic, {})[key.partition] = committed
+        table = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
+        table.setdefault(key.group, {}).setdefault(key.topic, {})[key.partition] = committed
 
     def replay_stored(self, stored: StoredOffset, *, record_offset: int, producer_id: int = NO_PRODUCER_ID) -> None:
-        """Apply the record of a commit that a start has read; what `replay` would do, without its messages."""
+        """Apply a commit record during loading; like `replay`, without building messages."""
         group_id, topic, number, offset, leader_epoch, metadata, commit_timestamp_ms, topic_id = stored
         committed = CommittedOffset(
             offset, leader_epoch, metadata, commit_timestamp_ms, NO_EXPIRY, topic_id, record_offset
         )
-        place = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
-        topics = place.get(group_id)
+        table = self._by_group if producer_id == NO_PRODUCER_ID else self._pending.setdefault(producer_id, {})
+        topics = table.get(group_id)
         if topics is None:
-            topics = place[group_id] = {}
+            topics = table[group_id] = {}
         partitions = topics.get(topic)
         if partitions is None:
             partitions = topics[topic] = {}
         partitions[number] = committed
 
     def replay_end_of_transaction(self, producer_id: int, *, is_commit: bool) -> list[str]:
-        """Take over or drop what a transaction committed; returns the groups that it was for."""
+        """Commit or discard a transaction's pending offsets; return the affected groups."""
         pending = self._pending.pop(producer_id, {})
         if is_commit:
             for group_id, topics in pending.items():
                 for topic, partitions in topics.items():
-                    place = self._by_group.setdefault(group_id, {}).setdefault(topic, {})
+                    table = self._by_group.setdefault(group_id, {}).setdefault(topic, {})
                     for partition, committed in partitions.items():
-                        if partition not in place or place[partition].record_offset < committed.record_offset:
-                            place[partition] = committed
+                        if partition not in table or table[partition].record_offset < committed.record_offset:
+                            table[partition] = committed
         return list(pending)
 
-    def _forget(self, group_id: str, partition: TopicPartition) -> None:
-        for place in (self._by_group, *self._pending.values()):
-            topics = place.get(group_id)
+    def _delete(self, group_id: str, partition: TopicPartition) -> None:
+        for table in (self._by_group, *self._pending.values()):
+            topics = table.get(group_id)
             if topics is None or partition.topic not in topics:
                 continue
             topics[partition.topic].pop(partition.partition, None)
             if not topics[partition.topic]:
                 del topics[partition.topic]
             if not topics:
-                del place[group_id]
+                del table[group_id]
 
 
 class OffsetToCommit(NamedTuple):
@@ -191,13 +190,13 @@ class OffsetToCommit(NamedTuple):
 
 
 class ExpiryRule(NamedTuple):
-    """How long offsets are kept, and what time it is."""
+    """The retention period and the current time."""
 
     retention_ms: int
     now_ms: int
 
     def is_over(self, committed: CommittedOffset, retention_start_ms: int) -> bool:
-        """True when an offset's time is over; its own expiry, where a client set one, goes before the retention."""
+        """Return whether an offset has expired. A client-set expiry overrides the retention period."""
         if committed.expire_timestamp_ms != NO_EXPIRY:
             return self.now_ms >= committed.expire_timestamp_ms
         return self.now_ms - retention_start_ms >= self.retention_ms

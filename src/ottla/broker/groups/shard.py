@@ -1,11 +1,10 @@
-"""`GroupShard`: the groups and offsets of one partition of `__consumer_offsets`.
+"""`GroupShard`: the groups and offsets of one `__consumer_offsets` partition.
 
-Decide, append, replay: whoever decides hands records to `commit`, which appends them as one batch and replays them at
-once, so that the next decision sees them; answers wait in `when_durable`. Loading is the same replay, of the newest
-record of each key, as a compacted log would give them. What a record does is registered by the kind of group that it
-belongs to. Records of types that nobody here knows stay in the log and are left alone; a group that has only such
-records is a `ForeignGroup`, with its offsets. A record of a known type that cannot be read ends the load, as in Kafka:
-without it a group would go on from an older offset, or from none.
+`commit` appends records as one batch and replays them at once, so the next decision sees them; responses wait in
+`when_durable`. Loading replays the newest record of each key. Each group type registers its own record types.
+
+Records of unknown types stay in the log, and their group becomes a `ForeignGroup`. An unreadable record of a known type
+fails the load, as in Kafka: skipping it could rewind a group's offsets.
 """
 
 from __future__ import annotations
@@ -44,14 +43,14 @@ _log = logging.getLogger(__name__)
 
 OFFSET_TYPE: Final = b"\x01"
 GROUP_TYPES: Final = (b"\x02", b"\x03", b"\x0b", b"\x11")
-"""Keys of classic, consumer, share and streams groups as a whole."""
+"""Record types of the group-level keys of classic, consumer, share and streams groups."""
 
 Replay = Callable[[CoordinatorRecord], None]
 Done = Callable[[KafkaError | None], None]
 
 
 class GroupShard:
-    """State that lives in one partition. `groups` and `offsets` change by replay alone, but for what is not kept."""
+    """The state of one partition. The persistent parts of `groups` and `offsets` change only by replay."""
 
     __slots__ = (
         "_lead",
@@ -73,10 +72,7 @@ class GroupShard:
         lead: Callable[[Shard], int],
         make_simple_group: Callable[[str], Group],
     ) -> None:
-        """`lead` returns the partition's leader epoch, recorded before the first append.
-
-        `make_simple_group` makes the group of somebody who commits offsets and is in none.
-        """
+        """`make_simple_group` creates the group of a client that commits offsets without joining."""
         self.shard = shard
         self.groups: dict[str, Group] = {}
         self.offsets = CommittedOffsets()
@@ -87,20 +83,20 @@ class GroupShard:
         self._replays: dict[type[Message], Replay] = {}
         self._loaded: list[Callable[[], None]] = []
 
-    # -- kinds of groups plug in here -----------------------------------------------------------------------------
+    # -- hooks for group types --------------------------------------------------------------------------------------
 
     def on_replay(self, key: type[Message], replay: Replay) -> None:
-        """Have `replay` called with every record of this key's type, stored or new. Its value is None to remove."""
+        """Register the replay function of a record type. A record whose value is None is a tombstone."""
         self._replays[key] = replay
 
     def on_loaded(self, callback: Callable[[], None]) -> None:
-        """Have `callback` called once all records are replayed: time to start timers."""
+        """Register a callback that starts timers once all records are replayed."""
         self._loaded.append(callback)
 
     # -- decide, append, replay -----------------------------------------------------------------------------------
 
     def commit(self, records: Sequence[CoordinatorRecord]) -> None:
-        """Append records as one batch and replay them. Raises `KafkaStorageError`, and then nothing has changed."""
+        """Append records as one batch and replay them. Raises `KafkaStorageError`, leaving the state unchanged."""
         if records:
             stored = [encode_group_record(record) for record in records]
             self._ticket = ticket = self._store.append(self.shard, stored, self._lead(self.shard))
@@ -108,7 +104,7 @@ class GroupShard:
                 self._replay(record, record_offset)
 
     def when_durable(self, done: Done) -> None:
-        """Call `done` once all that was committed so far is durable, now when it is so, or with what went wrong."""
+        """Call `done` once all records appended so far are durable (possibly at once), or with the error."""
         ticket = self._ticket
         if ticket is not None and ticket.is_durable:
             ticket = self._ticket = None
@@ -156,36 +152,33 @@ class GroupShard:
         for group in foreign.groups():
             self.groups.setdefault(group.group_id, group)
         for key, record_offset, value in offsets:
-            usual = read_stored_offset(key, value)
-            if usual is not None:
-                self.offsets.replay_stored(usual, record_offset=record_offset, producer_id=producer_id)
-                if usual[0] not in self.groups:
-                    self.groups[usual[0]] = self._make_simple_group(usual[0])
+            fields = read_stored_offset(key, value)
+            if fields is not None:
+                self.offsets.replay_stored(fields, record_offset=record_offset, producer_id=producer_id)
+                if fields[0] not in self.groups:
+                    self.groups[fields[0]] = self._make_simple_group(fields[0])
             elif isinstance(record := self._decode(key, value, record_offset), CoordinatorRecord):
                 self._replay(record, record_offset, producer_id)
 
     def close(self) -> None:
-        """Send away who waits, and cancel all timers."""
+        """Fail waiting requests and cancel all timers."""
         for group in list(self.groups.values()):
             group.close()
         self.groups.clear()
 
     def _decode(self, key: bytes, value: bytes, record_offset: int) -> StoredRecord | None:
-        """Return a stored record, None for one that cannot be read and that nothing here depends on.
-
-        Raises `DecodeError` for one of a served type.
-        """
+        """Decode a record. If it is unreadable, raise `DecodeError` for a supported type, else return None."""
         try:
             record = decode_group_record(key, value)
             if record_type(key) in SERVED_TYPES and isinstance(record, RawCoordinatorRecord):
-                raise DecodeError(f"a version of type {record.record_type} that is not known here")
+                raise DecodeError(f"unknown version of record type {record.record_type}")
         except DecodeError as error:
             if record_type(key) not in SERVED_TYPES:
-                _log.warning("a record cannot be read and is left alone", extra={"shard": self.shard, "error": error})
+                _log.warning("skipping an unreadable record", extra={"shard": self.shard, "error": error})
                 return None
             raise DecodeError(
-                f"the record of offset {record_offset} cannot be read: {error} (a newer broker's? `ottla dump-log` "
-                "shows what stands there)"
+                f"the record of offset {record_offset} cannot be read: {error} (a newer broker may have written it; "
+                "inspect it with `ottla dump-log`)"
             ) from error
         return record
 
@@ -202,7 +195,7 @@ class GroupShard:
 
 
 class ForeignRecords:
-    """Records of groups of kinds that are not served, by group."""
+    """The records of unsupported group types, by group."""
 
     __slots__ = ("_records", "_types")
 
@@ -211,7 +204,7 @@ class ForeignRecords:
         self._records: dict[str, list[StoredRecord]] = {}
 
     def take(self, key: bytes, record: StoredRecord | None) -> None:
-        """Note a record, None where it cannot be decoded; one that does not even tell its group is left alone."""
+        """Add a record (None if undecodable). Records without a readable group id are ignored."""
         group_id = group_id_in(key)
         if group_id is not None:
             self._types.setdefault(group_id, set()).add(record_type(key))
@@ -220,7 +213,7 @@ class ForeignRecords:
                 records.append(record)
 
     def groups(self) -> Iterator[ForeignGroup]:
-        """The groups that these records are of."""
+        """Yield the groups that the records belong to."""
         for group_id, types in self._types.items():
             yield ForeignGroup(group_id, types, self._records[group_id])
 
@@ -230,9 +223,9 @@ RecordsByKey = dict[bytes, tuple[int, bytes | None]]
 
 
 class NewestRecords:
-    """What is left of a log when of each key only the newest record counts, and of transactions only those committed.
+    """The newest record of each key, without aborted transactions.
 
-    Much of a log that was not compacted yet is out of date; only what is left is decoded.
+    Most of an uncompacted log is obsolete, so only these records are decoded.
     """
 
     __slots__ = ("_committing", "committed", "pending")
@@ -244,30 +237,30 @@ class NewestRecords:
         """Records of transactions that have not ended, by producer id."""
 
     def take(self, batch: StateBatch) -> None:
-        """Go on with the next batch of the log. Raises `DecodeError` for a record without a key."""
+        """Apply the next batch of the log. Raises `DecodeError` for a record without a key."""
         if batch.is_commit is not None:
             ended = self.pending.pop(batch.producer_id, {})
             if batch.is_commit:
                 for key, (record_offset, value) in ended.items():
-                    self._take_ended(key, record_offset, value)
+                    self._apply_committed(key, record_offset, value)
             return
-        place = self.committed
+        records = self.committed
         if batch.producer_id != NO_PRODUCER_ID:
-            place = self.pending.setdefault(batch.producer_id, {})
+            records = self.pending.setdefault(batch.producer_id, {})
         for record_offset, (stored_key, value) in enumerate(batch.records, batch.base_offset):
             if stored_key is None:
                 raise DecodeError(f"the record of offset {record_offset} has no key")
-            place.pop(stored_key, None)  # so that the order is that of the newest records
-            place[stored_key] = (record_offset, value)
+            records.pop(stored_key, None)  # keep the dict in log order
+            records[stored_key] = (record_offset, value)
             self._note_group(stored_key, is_removal=value is None)
 
     @property
     def committing_groups(self) -> list[str]:
-        """Groups that offsets were committed for and that were not deleted since, though the offsets may have been."""
+        """The groups that committed offsets and still exist, even if those offsets were deleted."""
         return [group.decode(errors="replace") for group in self._committing]
 
     def _note_group(self, key: bytes, *, is_removal: bool) -> None:
-        """All keys begin with a type, in its second byte, and the group: the size in two bytes, then the id."""
+        """Track group existence. Every key starts with an int16 type and the length-prefixed group id."""
         group = key[GROUP_AT : GROUP_AT + int.from_bytes(key[TYPE_BYTES:GROUP_AT], "big")]
         if key[1:TYPE_BYTES] == OFFSET_TYPE:
             if not is_removal:
@@ -275,15 +268,15 @@ class NewestRecords:
         elif is_removal and key[1:TYPE_BYTES] in GROUP_TYPES:
             self._committing.pop(group, None)
 
-    def _take_ended(self, key: bytes, record_offset: int, value: bytes | None) -> None:
-        """A plain commit that came after a transactional one, though before that transaction's end, counts."""
+    def _apply_committed(self, key: bytes, record_offset: int, value: bytes | None) -> None:
+        """Apply a committed transactional record, unless a later plain record replaced it."""
         if key not in self.committed or self.committed[key][0] < record_offset:
             self.committed.pop(key, None)
             self.committed[key] = (record_offset, value)
 
 
 def encode_group_record(record: CoordinatorRecord) -> StateRecord:
-    """Return a record of `__consumer_offsets` as it is stored."""
+    """Encode a `__consumer_offsets` record."""
     value = None if record.value is None else encode_versioned(record.value, record.version)
     return StateRecord(encode_coordinator_key(record.key), value)
 

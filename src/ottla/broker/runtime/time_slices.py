@@ -1,17 +1,11 @@
-"""Turns of the loop: how long what one client asked for may hold it up before everybody else is heard.
+"""Cooperative scheduling of long work, so that one client cannot block the event loop.
 
-Work that may be long is a generator (`Steps`): between two of its steps it may be put off. All such work shares what a
-turn has time for, whoever asked for it; what is not done by then goes on in the next turn, first come first served,
-and after each turn all other connections get theirs. What is asked for usually is done long before and never notices.
+Long work is a generator (`Steps`) that may be suspended at each yield. All such work shares one time slice per
+event-loop iteration and resumes in FIFO order. Slices measure time instead of counting items, because the cost of an
+item varies tenfold between builds and machines. Work runs to completion even if its client disconnects.
 
-Time is looked at, and not counted work, as the same entry costs ten times more in one build, or on one machine, than
-on another.
-
-While such work goes on over several turns Python's collector pauses: it would look through all that one request is made
-of, at once and time and again, and find nothing. What is not in cycles, which is nearly all, goes at once as ever;
-where there always is such work, the collector is at it now and then for what is, as connections that ended.
-
-What was begun is brought to its end, also when whoever asked for it is gone: a request that came is done as a whole.
+The cyclic garbage collector is paused while work spans several slices, since it would repeatedly scan a large live
+request. Under continuous load it is re-enabled periodically.
 """
 
 from __future__ import annotations
@@ -23,20 +17,20 @@ from typing import Any, Final, TypeVar, cast
 from ottla.clock import Clock, Timers
 
 SLICE_SECONDS: Final = 0.01
-"""Long enough that giving a turn back costs nothing to speak of, and short beside what clients notice."""
+"""Long enough that yielding costs little, and too short for clients to notice."""
 
 PAUSE_SECONDS: Final = 10.0
-"""How long Python's collector pauses at most. Some megabytes of connections that ended gather in that time."""
+"""The longest garbage collector pause. Closed connections accumulate a few megabytes in that time."""
 COLLECT_SECONDS: Final = 1.0
-"""How long it then does not pause again."""
+"""How long the collector then stays enabled."""
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""Work whose result is T. At each yield what it has done so far is whole, and others may do theirs."""
+"""Work with a result of type T. State must be consistent at each yield, where other work may run."""
 
 
 def at_once(steps: Steps[T]) -> T:
-    """Do all steps in this turn, where it is known that there are few."""
+    """Run steps to completion now. Only for work that is known to be short and never waits."""
     while True:
         try:
             next(steps)
@@ -45,7 +39,7 @@ def at_once(steps: Steps[T]) -> T:
 
 
 class TimeSlices:
-    """What is left of this turn, and who goes on in the next one. One for each loop."""
+    """The current time slice and the work waiting for the next. One per event loop."""
 
     __slots__ = (
         "_clock",
@@ -65,32 +59,32 @@ class TimeSlices:
         self._is_begun = False
         self._ends_at = 0.0
         self._waiting: dict[Callable[[], None], None] = {}  # a dict as an ordered set
-        self._long_count = 0  # work that is being done over several turns
+        self._long_count = 0  # work that spans several slices
         self._is_collector_paused = False
         self._may_pause_at = 0.0
         self._pause_ends_at = 0.0
 
     def is_over(self) -> bool:
-        """Whether others shall have their turn now. The first question of a turn begins it."""
+        """Return whether the slice is used up. The first call in a loop iteration starts the slice."""
         now = self._clock.monotonic()
         if not self._is_begun:
             self._begin(now)
         return now >= self._ends_at
 
     def wait(self, resume: Callable[[], None]) -> None:
-        """Have `resume` called in a later turn, once. Whoever waits already keeps his place."""
+        """Call `resume` once in a later slice. A callback that is already queued keeps its position."""
         if not self._is_begun:
             self._begin(self._clock.monotonic())
         self._waiting.setdefault(resume)
 
     def run(self, steps: Steps[T], done: Callable[[T], None], failed: Callable[[Exception], None]) -> LongWork:
-        """Do the steps, now and in as many turns as it takes; then one of the callbacks is called, maybe at once."""
+        """Start `steps` now, and call `done` or `failed` when they end, possibly before returning."""
         work = LongWork(self, steps, done, failed)
-        work.go_on()
+        work.resume()
         return work
 
     def begin_long(self) -> None:
-        """Some work takes another turn (called by `LongWork`)."""
+        """Note that a `LongWork` needs more than one slice."""
         self._long_count += 1
         now = self._clock.monotonic()
         if gc.isenabled():
@@ -103,7 +97,7 @@ class TimeSlices:
             self._may_pause_at = now + COLLECT_SECONDS
 
     def end_long(self) -> None:
-        """It is done; what it was made of will be gone when the loop comes around."""
+        """Note that it has ended; its objects are freed by the next loop iteration."""
         self._long_count -= 1
         if not self._long_count and self._is_collector_paused:
             self._timers.call_at(self._clock.monotonic(), self._collect_again)
@@ -113,7 +107,7 @@ class TimeSlices:
             self.close()
 
     def close(self) -> None:
-        """The loop is about to end: leave the collector as it was found."""
+        """Re-enable the garbage collector if it was paused."""
         if self._is_collector_paused:
             self._is_collector_paused = False
             gc.enable()
@@ -124,7 +118,7 @@ class TimeSlices:
         self._timers.call_at(now, self._next)
 
     def _next(self) -> None:
-        """The loop has come around: a new turn, in which those go on that wait."""
+        """Start a new slice and resume waiting work."""
         self._is_begun = False
         if not self._waiting:
             return
@@ -141,22 +135,22 @@ class TimeSlices:
 
 
 class LongWork:
-    """Steps that are being done. Made by `TimeSlices.run`."""
+    """Steps in progress, created by `TimeSlices.run`."""
 
     __slots__ = ("_done", "_failed", "_is_long", "_steps", "_time_slices", "is_over")
 
     def __init__(
-        self, turns: TimeSlices, steps: Steps[Any], done: Callable[[Any], None], failed: Callable[[Exception], None]
+        self, time_slices: TimeSlices, steps: Steps[Any], done: Callable[[Any], None], failed: Callable[[Exception], None]
     ) -> None:
-        self._time_slices = turns
+        self._time_slices = time_slices
         self._steps = steps
         self._done = done
         self._failed = failed
         self._is_long = False
         self.is_over = False
 
-    def go_on(self) -> None:
-        """Do what this turn has time for, one step at least."""
+    def resume(self) -> None:
+        """Run at least one step, and more until the slice ends or the steps wait."""
         try:
             while True:
                 next(self._steps)
@@ -172,7 +166,7 @@ class LongWork:
             if not self._is_long:
                 self._is_long = True
                 self._time_slices.begin_long()
-            self._time_slices.wait(self.go_on)
+            self._time_slices.wait(self.resume)
 
     def _end(self) -> None:
         self.is_over = True

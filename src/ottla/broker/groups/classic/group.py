@@ -1,13 +1,10 @@
-"""A classic group: its members, its state, and which state follows which.
+"""A classic group: its members and state machine.
 
-    Empty ──members join──▶ PreparingRebalance ──all are there──▶ CompletingRebalance ──leader assigned──▶ Stable
-      ▲                       │        ▲  ▲                               │                                  │
-      └──────nobody is left───┘        │  └───────a member joins or goes──┘                                  │
-                                       └──────────────────────────────────a member joins or goes─────────────┘
+    Empty -> PreparingRebalance -> CompletingRebalance -> Stable
 
-What lasts (generation, members, assignments) changes by replay of the group's one record; a group that is between two
-generations is as before in the log, and after a restart. Who waits for an answer and which session ends when is not
-kept. The rebalance protocol, event by event, is `rebalance`'s.
+A membership change returns the group to PreparingRebalance; see `TRANSITIONS`. The generation, members and assignments
+are stored in one record, so a restart during a rebalance restores the previous generation. Waiting requests and
+sessions exist only in memory. `rebalance` implements the protocol.
 """
 
 from __future__ import annotations
@@ -50,7 +47,7 @@ NO_TIMESTAMP_MS: Final = -1
 
 
 class ClassicState(StrEnum):
-    """The states, spelled as Kafka tells them."""
+    """Group states, with Kafka's names."""
 
     EMPTY = "Empty"
     PREPARING_REBALANCE = "PreparingRebalance"
@@ -60,7 +57,7 @@ class ClassicState(StrEnum):
 
 
 class ClassicEvent(StrEnum):
-    """What moves a group from one state to another."""
+    """Events that change a group's state."""
 
     REBALANCE = "a member joins, changes or goes"
     JOINED = "all members have joined"
@@ -80,23 +77,23 @@ TRANSITIONS: Final[dict[tuple[ClassicState, ClassicEvent], ClassicState]] = {
     (_COMPLETING, ClassicEvent.ASSIGNED): _STABLE,
     (_EMPTY, ClassicEvent.DELETED): _DEAD,
 }
-"""All steps there are. Any other is a bug."""
+"""All valid transitions."""
 
 SYNC_REFUSALS: Final[dict[ClassicState, type[KafkaError]]] = {
     _EMPTY: UnknownMemberId,
     _PREPARING: RebalanceInProgress,
 }
-"""States in which SyncGroup is not answered with an assignment, now or later."""
+"""SyncGroup errors by state."""
 
 HEARTBEAT_REFUSALS: Final[dict[ClassicState, type[KafkaError]]] = {
     _EMPTY: UnknownMemberId,
     _PREPARING: RebalanceInProgress,
 }
-"""What members hear at a heartbeat. In CompletingRebalance nothing: consumers may be early."""
+"""Heartbeat errors by state. CompletingRebalance has none, because consumers may heartbeat early."""
 
 
 def format_transitions() -> str:
-    """Return the table of states as text, one step a line."""
+    """Return the transition table as text."""
     width = max(len(state) for state in ClassicState)
     event_width = max(len(event) for event in ClassicEvent)
     return "\n".join(
@@ -106,7 +103,7 @@ def format_transitions() -> str:
 
 @dataclass(slots=True, eq=False)
 class ClassicMember:
-    """A member with what it said of itself, its assignment, and what it waits for."""
+    """A member with its metadata, assignment and waiting requests."""
 
     member_id: str
     group_instance_id: str | None
@@ -117,7 +114,7 @@ class ClassicMember:
     protocols: Sequence[AssignmentProtocol]
     assignment: bytes = b""
     is_new: bool = False
-    """True until its first JoinGroup was answered: it does not know its id and cannot send heartbeats."""
+    """True until its first JoinGroup completes; it cannot heartbeat without its member id."""
     join_reply: JoinReply | None = None
     sync_reply: SyncReply | None = None
     session: Deadline | None = None
@@ -127,41 +124,41 @@ class ClassicMember:
         return self.join_reply is not None
 
     @property
-    def is_excused(self) -> bool:
-        """True while it waits for us, so that its silence says nothing."""
+    def is_awaiting_response(self) -> bool:
+        """Whether it is waiting for a response, and so is not expected to heartbeat."""
         return not self.is_new and (self.join_reply is not None or self.sync_reply is not None)
 
     def metadata(self, protocol_name: str | None) -> bytes:
-        """What it told about a protocol; nothing where it does not speak it."""
+        """Return its metadata for a protocol, empty if it does not support it."""
         return next((protocol.metadata for protocol in self.protocols if protocol.name == protocol_name), b"")
 
     def vote(self, candidates: frozenset[str]) -> str:
-        """The protocol that it likes best among those that all members speak."""
+        """Return its preferred protocol among `candidates`."""
         return next(protocol.name for protocol in self.protocols if protocol.name in candidates)
 
-    def answer_join(self, outcome: JoinOutcome) -> None:
-        """Answer a waiting JoinGroup; nothing where none waits."""
+    def complete_join(self, outcome: JoinOutcome) -> None:
+        """Complete the waiting JoinGroup, if any."""
         reply, self.join_reply = self.join_reply, None
         if reply is not None:
             reply(outcome)
 
-    def answer_sync(self, outcome: SyncOutcome) -> None:
-        """Answer a waiting SyncGroup; nothing where none waits."""
+    def complete_sync(self, outcome: SyncOutcome) -> None:
+        """Complete the waiting SyncGroup, if any."""
         reply, self.sync_reply = self.sync_reply, None
         if reply is not None:
             reply(outcome)
 
-    def dismiss(self, join_error: KafkaError, sync_error: KafkaError | None = None, *, tell_id: bool = False) -> None:
-        """It is not in the group any more: answer what waits, and end its session."""
-        self.answer_join(JoinOutcome(member_id=self.member_id if tell_id else "", error=join_error))
-        self.answer_sync(SyncOutcome(error=sync_error or join_error))
+    def dismiss(self, join_error: KafkaError, sync_error: KafkaError | None = None, *, include_id: bool = False) -> None:
+        """Fail the waiting requests of a removed member and end its session."""
+        self.complete_join(JoinOutcome(member_id=self.member_id if include_id else "", error=join_error))
+        self.complete_sync(SyncOutcome(error=sync_error or join_error))
         if self.session is not None:
             self.session.cancel()
 
 
 @dataclass(slots=True, eq=False)
 class ClassicGroup:
-    """A group of the JoinGroup and SyncGroup protocol; also the offsets of somebody who is in no group."""
+    """A group that uses JoinGroup and SyncGroup, or a simple group that only commits offsets."""
 
     group_id: str
     state: ClassicState = ClassicState.EMPTY
@@ -175,19 +172,19 @@ class ClassicGroup:
     static_members: dict[str, str] = field(default_factory=dict)
     """Member ids by group instance id."""
     pending_joins: dict[str, Deadline] = field(default_factory=dict)
-    """Ids that were given out and not come back yet, with the time that they have (KIP-394)."""
+    """Issued member ids that have not joined yet, with their deadlines (KIP-394)."""
     pending_syncs: set[str] = field(default_factory=set)
-    """Members of the present generation that did not ask for their assignment yet."""
+    """Members of the current generation that have not sent SyncGroup yet."""
     subscribed_topics: frozenset[str] | None = None
-    """The topics that members want; None where that cannot be known."""
+    """The subscribed topics, or None if unknown."""
     has_new_member: bool = False
-    """Somebody joined while the first rebalance waited for more."""
+    """Whether a member joined during the initial rebalance delay."""
     remaining_delay_ms: int = 0
-    """How much longer the first rebalance may wait for more."""
+    """How much further the initial rebalance delay may be extended."""
     join_deadline: Deadline | None = None
     sync_deadline: Deadline | None = None
 
-    # -- what every group is --------------------------------------------------------------------------------------
+    # -- the Group interface ----------------------------------------------------------------------------------------
 
     @property
     def group_type(self) -> GroupType:
@@ -216,26 +213,26 @@ class ClassicGroup:
         return topic in self.subscribed_topics
 
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
-        """Raise what a commit is refused with; an empty group takes offsets from anybody."""
+        """Raise if the commit is not allowed. An empty group accepts commits from non-members."""
         if claim.epoch < 0 and self.is_empty:
             return
         if claim.epoch >= 0 or claim.member_id or claim.group_instance_id is not None:
             self.check_member(claim.member_id, claim.group_instance_id)
             self.check_generation(claim.epoch)
         elif not is_transactional and not self.is_empty:
-            raise UnknownMemberId(f"group {self.group_id} has members; only they commit offsets")
+            raise UnknownMemberId(f"group {self.group_id} has members; only they may commit offsets")
         if not is_transactional and self.state is ClassicState.COMPLETING_REBALANCE:
             raise RebalanceInProgress
 
     def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
-        """Who may commit may do so for any partition: the broker does not know assignments."""
+        """Allow any partition: assignments are opaque to the broker."""
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:
-        """Anybody may ask."""
+        """Allow any client."""
 
     def check_offset_delete(self) -> None:
         if not self.is_empty and not self.uses_consumer_protocol:
-            raise NonEmptyGroup(f"group {self.group_id} has members, and what they read is not known")
+            raise NonEmptyGroup(f"group {self.group_id} has members with unknown subscriptions")
 
     def check_delete(self) -> None:
         if self.state is ClassicState.DEAD:
@@ -244,7 +241,7 @@ class ClassicGroup:
             raise NonEmptyGroup(f"group {self.group_id} has members")
 
     def retention_start_ms(self, commit_timestamp_ms: int) -> int | None:
-        """When the group became empty; the time of the commit where that is not known or nobody could be in it."""
+        """Return when the group became empty, or the commit time for simple groups and unsubscribed topics."""
         if not self.protocol_type:
             return commit_timestamp_ms
         if self.is_empty:
@@ -264,12 +261,12 @@ class ClassicGroup:
             if deadline is not None:
                 deadline.cancel()
         for member in list(self.members.values()):
-            member.dismiss(NotCoordinator(), tell_id=True)
+            member.dismiss(NotCoordinator(), include_id=True)
 
     # -- checks ---------------------------------------------------------------------------------------------------
 
     def check_member(self, member_id: str, group_instance_id: str | None) -> None:
-        """Raise `UnknownMemberId`, or `FencedInstanceId` for a static member that another took the place of."""
+        """Raise `UnknownMemberId`, or `FencedInstanceId` for a replaced static member."""
         if group_instance_id is not None:
             known = self.static_members.get(group_instance_id)
             if known is None:
@@ -284,12 +281,12 @@ class ClassicGroup:
             raise IllegalGeneration
 
     def supports(self, protocol_type: str, protocols: Sequence[AssignmentProtocol]) -> bool:
-        """True when somebody with these protocols could be a member."""
+        """Return whether a member with these protocols may join."""
         if self.state is ClassicState.EMPTY:
             return bool(protocol_type and protocols)
         if protocol_type != self.protocol_type:
             return False
-        if not self.members:  # all have left a rebalance that still waits for an id that was given out
+        if not self.members:  # all members left while an issued member id is still pending
             return bool(protocols)
         common = self.common_protocols()
         return any(protocol.name in common for protocol in protocols)
@@ -297,7 +294,7 @@ class ClassicGroup:
     # -- state ----------------------------------------------------------------------------------------------------
 
     def step(self, event: ClassicEvent, now_ms: int) -> None:
-        """Take a step of the table."""
+        """Apply a state transition."""
         following = TRANSITIONS[self.state, event]
         self.previous_state, self.state = self.state, following
         self.state_timestamp_ms = now_ms
@@ -311,7 +308,7 @@ class ClassicGroup:
     # -- members --------------------------------------------------------------------------------------------------
 
     def add(self, member: ClassicMember, protocol_type: str) -> None:
-        """Take a member in; the first one decides what kind of group it is, and leads it."""
+        """Add a member. The first one sets the protocol type and becomes the leader."""
         if not self.members:
             self.protocol_type = protocol_type
         if self.leader is None:
@@ -319,7 +316,7 @@ class ClassicGroup:
         self._enter(member)
 
     def remove(self, member_id: str) -> ClassicMember | None:
-        """Take a member, or an id that was only given out, out of the group. Another may become the leader."""
+        """Remove a member or a pending member id, choosing a new leader if needed."""
         member = self.members.pop(member_id, None)
         if member is not None and member.group_instance_id is not None:
             self.static_members.pop(member.group_instance_id, None)
@@ -332,9 +329,9 @@ class ClassicGroup:
         return member
 
     def replace_static_member(self, instance_id: str, new_member_id: str) -> ClassicMember:
-        """A process took the place of another one of the same instance: who asks by the old id is fenced."""
+        """Give a static member a new member id and fence the old one."""
         old = self.members.pop(self.static_members[instance_id])
-        old.dismiss(FencedInstanceId(), tell_id=True)
+        old.dismiss(FencedInstanceId(), include_id=True)
         member = ClassicMember(
             new_member_id,
             instance_id,
@@ -361,28 +358,28 @@ class ClassicGroup:
         return self.leader == member_id
 
     def extend_session(self, member_id: str) -> None:
-        """The member was heard of."""
+        """Restart a member's session timeout."""
         member = self.members.get(member_id)
         if member is not None and member.session is not None:
             member.session.set(member.session_timeout_ms)
 
     @property
     def rebalance_timeout_ms(self) -> int:
-        """How long members may take to rejoin: as long as the slowest of them wants."""
+        """The largest rebalance timeout of any member."""
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     @property
     def awaiting_join_count(self) -> int:
         return sum(member.is_awaiting_join for member in self.members.values())
 
-    def has_everybody_joined(self) -> bool:
+    def have_all_joined(self) -> bool:
         return not self.pending_joins and all(member.is_awaiting_join for member in self.members.values())
 
     def elect_leader(self) -> bool:
-        """Have a leader who has rejoined; false when nobody has."""
+        """Ensure that the leader is a member that has rejoined; return False if none has."""
         if self.leader is None:
             return False
-        leader = self.members.get(self.leader)  # a stored one may name somebody who is not in it
+        leader = self.members.get(self.leader)  # a stored leader may not be a member
         if leader is None or not leader.is_awaiting_join:
             rejoined = next((member for member in self.members.values() if member.is_awaiting_join), None)
             if rejoined is None:
@@ -391,7 +388,7 @@ class ClassicGroup:
         return True
 
     def members_for_leader(self) -> list[JoiningMember]:
-        """What the leader is told, to assign from."""
+        """Return the member list for the leader's JoinGroup response."""
         return [
             JoiningMember(member.member_id, member.group_instance_id, member.metadata(self.protocol_name))
             for member in self.members.values()
@@ -400,18 +397,18 @@ class ClassicGroup:
     # -- generations ----------------------------------------------------------------------------------------------
 
     def common_protocols(self) -> frozenset[str]:
-        """The protocols that all members speak."""
+        """Return the protocols that all members support."""
         counts = Counter(name for member in self.members.values() for name in {p.name for p in member.protocols})
         return frozenset(name for name, count in counts.items() if count == len(self.members))
 
     def choose_protocol(self) -> str:
-        """Return the protocol that most members like best; among equals the one that was voted for first."""
+        """Return the protocol with the most votes; the first one voted for wins a tie."""
         candidates = self.common_protocols()
         votes = Counter(member.vote(candidates) for member in self.members.values())
         return votes.most_common(1)[0][0]
 
     def begin_generation(self, now_ms: int) -> None:
-        """All who come have come: number the generation, choose its protocol."""
+        """Start the next generation and choose its protocol."""
         self.generation_id += 1
         self.protocol_name = self.choose_protocol() if self.members else None
         self.subscribed_topics = self._find_subscribed_topics()
@@ -457,7 +454,7 @@ class ClassicGroup:
         return {member.member_id: member.assignment for member in self.members.values()}
 
     def replay(self, value: GroupMetadataValue) -> None:
-        """Be the generation that a record tells of. Members that are here already keep what they wait for."""
+        """Apply a stored generation. Existing members keep their waiting requests."""
         self.protocol_type = value.protocol_type
         self.generation_id = value.generation
         self.protocol_name = value.protocol
@@ -477,7 +474,7 @@ class ClassicGroup:
 
 
 def _stored_member(stored: MemberMetadata, protocol_name: str | None) -> ClassicMember:
-    """Return a member from the log. Only the protocol that was chosen is stored; the first rebalance tells the rest."""
+    """Build a member from the log, which stores only the chosen protocol."""
     rebalance_timeout_ms = stored.rebalance_timeout if stored.rebalance_timeout >= 0 else stored.session_timeout
     return ClassicMember(
         stored.member_id,

@@ -1,12 +1,9 @@
-"""The rebalance protocol of classic groups, event by event: JoinGroup, SyncGroup, Heartbeat, LeaveGroup, and time.
+"""The classic rebalance protocol: JoinGroup, SyncGroup, Heartbeat, LeaveGroup and their timeouts.
 
-Decides who is in the next generation and when it begins. `classic` has the states and what lasts; the shard appends.
-Answers that tell of a generation wait until it is durable. Runs on the broker's loop.
-
-A rebalance, in short: the first change takes the group to PreparingRebalance. It ends when all known members have
-rejoined or the rebalance timeout is over; who has not come is dropped, unless its instance is static, which its session
-alone decides about. A new group waits a little for more (`group.initial.rebalance.delay.ms`). Every member is then
-told the generation and must ask for its assignment within the rebalance timeout; the leader's question brings it.
+A membership change starts a rebalance. The join phase ends when all members have rejoined or the rebalance timeout
+expires; missing members are then removed, except static ones, which only their session timeout removes. A new group
+first waits `group.initial.rebalance.delay.ms`. Each member must then send SyncGroup within the rebalance timeout. The
+leader's request carries the assignment, which is returned once durable.
 """
 
 from __future__ import annotations
@@ -53,24 +50,24 @@ from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadat
 _log = logging.getLogger(__name__)
 
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60 * 1000
-"""How long somebody stays who does not know its id yet: it sends no heartbeats, and may have given up (KAFKA-7610)."""
+"""The session timeout of a new member, which cannot heartbeat yet and may have given up (KAFKA-7610)."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupServices:
-    """What state machines of groups need from outside."""
+    """The dependencies of the group state machines."""
 
     timers: Timers
     clock: Clock
     settings: CurrentConfig
     new_uuid: Callable[[], str]
-    """Gives a new random UUID in the form with hyphens."""
+    """Returns a random UUID in hyphenated form."""
 
     def deadline(self, expire: Callable[[], None]) -> Deadline:
         return Deadline(self.timers, self.clock, expire)
 
     def integer(self, setting: str) -> int:
-        """The value of a broker's setting as of now."""
+        """Return the current value of a broker setting."""
         return self.settings.values.integer(setting)
 
 
@@ -88,7 +85,7 @@ class ClassicProtocol:
     # -- groups ---------------------------------------------------------------------------------------------------
 
     def find_or_create(self, group_id: str) -> ClassicGroup:
-        """Return the classic group of this name, made now where there is no group. Nothing is written."""
+        """Return a classic group, creating it in memory if it does not exist."""
         group = self._shard.groups.get(group_id)
         if group is None:
             group = self._shard.groups[group_id] = self._new_group(group_id)
@@ -104,7 +101,7 @@ class ClassicProtocol:
         if value is not None:
             assert isinstance(value, GroupMetadataValue)
             found = self._shard.groups.get(key.group)
-            if not isinstance(found, ClassicGroup):  # as in Kafka, also where the log has lost the end of another kind
+            if not isinstance(found, ClassicGroup):  # as in Kafka, even if another type's tombstone is missing
                 found = self._shard.groups[key.group] = self._new_group(key.group)
             found.replay(value)
             return
@@ -114,13 +111,13 @@ class ClassicProtocol:
             group.close()
 
     def _start_sessions(self) -> None:
-        """Give every stored member a new session. A group above the size that is allowed now must rebalance."""
+        """Start the sessions of all loaded members."""
         for group in list(self._shard.groups.values()):
             if isinstance(group, ClassicGroup):
                 self.start_sessions(group)
 
     def start_sessions(self, group: ClassicGroup) -> None:
-        """Take up a group whose members came from the log, or from a group of another kind."""
+        """Start the sessions of a loaded or converted group; rebalance if it exceeds `group.max.size`."""
         for member in group.members.values():
             self._start_session(group, member, member.session_timeout_ms)
         if len(group.members) > self._services.integer("group.max.size"):
@@ -129,7 +126,7 @@ class ClassicProtocol:
     # -- JoinGroup ------------------------------------------------------------------------------------------------
 
     def join(self, request: JoinRequest, reply: JoinReply) -> None:
-        """Take somebody into the next generation; the answer comes when that begins."""
+        """Add a member to the next generation; `reply` is called when that starts."""
         try:
             group = self._group_to_join(request)
             if not request.member_id:
@@ -144,23 +141,23 @@ class ClassicProtocol:
             self._maybe_complete_join(group)
 
     def _group_to_join(self, request: JoinRequest) -> ClassicGroup:
-        """Return the group, which is written where it is new. Raises what keeps somebody out of it."""
+        """Return the group, storing it if it is new. Raises if the member may not join."""
         found = self._shard.groups.get(request.group_id)
         if found is None and request.member_id:
             raise UnknownMemberId
         group = self._new_group(request.group_id) if found is None else found
         assert isinstance(group, ClassicGroup)
-        if not self._has_room(group, request.member_id):
+        if not self._has_capacity(group, request.member_id):
             group.remove(request.member_id)
             raise GroupMaxSizeReached
         if found is None:
-            self._shard.commit([group.record({})])  # also where its first member is refused, as Kafka has it
+            self._shard.commit([group.record({})])  # even if the first member is rejected, as in Kafka
         if not group.supports(request.protocol_type, request.protocols):
             raise InconsistentGroupProtocol
         return self.find_or_create(request.group_id)
 
-    def _has_room(self, group: ClassicGroup, member_id: str) -> bool:
-        """Say whether somebody may join; in a rebalance those that rejoin first keep their place."""
+    def _has_capacity(self, group: ClassicGroup, member_id: str) -> bool:
+        """Check the size limit. During a rebalance, the members that rejoin first stay."""
         max_size = self._services.integer("group.max.size")
         member = group.members.get(member_id)
         match group.state:
@@ -188,7 +185,7 @@ class ClassicProtocol:
     def _join_known_member(self, group: ClassicGroup, request: JoinRequest, reply: JoinReply) -> None:
         if request.member_id in group.pending_joins:
             if request.group_instance_id is not None:
-                raise UnknownMemberId("static members are not given an id first")
+                raise UnknownMemberId("a static member cannot join with a pending member id")
             group.pending_joins.pop(request.member_id).cancel()
             self._add_member(group, request.member_id, request, reply)
             return
@@ -199,7 +196,7 @@ class ClassicProtocol:
         if group.is_empty:
             raise UnknownMemberId
         if group.state is ClassicState.COMPLETING_REBALANCE and is_unchanged:
-            reply(self._generation(group, member, is_leader=is_leader))  # the first answer got lost
+            reply(self._generation(group, member, is_leader=is_leader))  # a retry after a lost response
         elif group.state is ClassicState.STABLE and is_unchanged and not is_leader:
             reply(self._generation(group, member, is_leader=False))
         else:
@@ -225,8 +222,8 @@ class ClassicProtocol:
         self._maybe_prepare_rebalance(group, f"member {member_id} joined")
 
     def _update_member(self, member: ClassicMember, request: JoinRequest, reply: JoinReply) -> None:
-        """Take over what a member says of itself now. An earlier JoinGroup of its that still waits is given up."""
-        member.answer_join(JoinOutcome(member_id=member.member_id, error=RebalanceInProgress()))
+        """Update a member from its request, and fail its earlier JoinGroup if one is waiting."""
+        member.complete_join(JoinOutcome(member_id=member.member_id, error=RebalanceInProgress()))
         member.protocols = request.protocols
         member.rebalance_timeout_ms = request.rebalance_timeout_ms
         member.session_timeout_ms = request.session_timeout_ms
@@ -235,36 +232,36 @@ class ClassicProtocol:
     def _replace_static_member(
         self, group: ClassicGroup, member_id: str, request: JoinRequest, reply: JoinReply
     ) -> None:
-        """A static member came back, by another id. Who does not have to notice does not (KIP-345)."""
+        """Handle a restarted static member, without a rebalance if possible (KIP-345)."""
         assert request.group_instance_id is not None
         old_leader = group.leader
         member = group.replace_static_member(request.group_instance_id, member_id)
         self._update_member(member, request, reply)
         self._start_session(group, member, member.session_timeout_ms)
         if group.state is not ClassicState.STABLE:
-            # An id that the leader was told and that is gone would stay without an assignment.
+            # The leader is assigning to the old member id, so the new one would get nothing.
             if group.state is ClassicState.COMPLETING_REBALANCE:
-                self.prepare_rebalance(group, f"static member {request.group_instance_id} came back")
+                self.prepare_rebalance(group, f"static member {request.group_instance_id} rejoined")
             return
         if group.choose_protocol() != group.protocol_name:
-            self._maybe_prepare_rebalance(group, f"static member {request.group_instance_id} speaks other protocols")
+            self._maybe_prepare_rebalance(group, f"static member {request.group_instance_id} changed its protocols")
             return
         self._shard.commit([group.record(group.assignments())])
-        is_told_all = request.can_skip_assignment and group.is_leader(member_id)
-        outcome = self._generation(group, member, is_leader=is_told_all, skip_assignment=is_told_all)
+        is_leader = request.can_skip_assignment and group.is_leader(member_id)
+        outcome = self._generation(group, member, is_leader=is_leader, skip_assignment=is_leader)
         if not request.can_skip_assignment:
-            # Who does not know about skipping would assign anew if it were told that it leads.
+            # An older client would compute a new assignment if it saw itself as the leader.
             outcome = replace(outcome, leader=old_leader or "")
 
-        def answer(error: KafkaError | None) -> None:
-            member.answer_join(outcome if error is None else JoinOutcome(member_id="", error=error))
+        def respond(error: KafkaError | None) -> None:
+            member.complete_join(outcome if error is None else JoinOutcome(member_id="", error=error))
 
-        self._shard.when_durable(answer)
+        self._shard.when_durable(respond)
 
     def _generation(
         self, group: ClassicGroup, member: ClassicMember, *, is_leader: bool, skip_assignment: bool = False
     ) -> JoinOutcome:
-        """What a member is told of the present generation."""
+        """Return a member's JoinGroup result for the current generation."""
         return JoinOutcome(
             member_id=member.member_id,
             generation_id=group.generation_id,
@@ -278,27 +275,27 @@ class ClassicProtocol:
     # -- rebalance ------------------------------------------------------------------------------------------------
 
     def _maybe_prepare_rebalance(self, group: ClassicGroup, reason: str) -> None:
-        """Begin a rebalance where none is going on, else see whether it is over."""
+        """Start a rebalance, or check whether the current join phase is complete."""
         if group.can_rebalance():
             self.prepare_rebalance(group, reason)
         else:
             self._maybe_complete_join(group)
 
     def prepare_rebalance(self, group: ClassicGroup, reason: str) -> None:
-        """Have all members rejoin."""
+        """Start a rebalance, which makes all members rejoin."""
         if group.state is ClassicState.COMPLETING_REBALANCE:
-            self._refuse_syncs(group, RebalanceInProgress())
+            self._fail_syncs(group, RebalanceInProgress())
         if group.sync_deadline is not None:
             group.sync_deadline.cancel()
         is_first = group.is_empty
         group.step(ClassicEvent.REBALANCE, self._now_ms())
-        _log.info("a group rebalances", extra={"group": group.group_id, "reason": reason})
+        _log.info("rebalancing group", extra={"group": group.group_id, "reason": reason})
         if is_first:
             delay_ms = self._services.integer("group.initial.rebalance.delay.ms")
             group.remaining_delay_ms = max(group.rebalance_timeout_ms - delay_ms, 0)
             group.has_new_member = False
             self._end_joining_in(group, delay_ms)
-        elif group.has_everybody_joined():
+        elif group.have_all_joined():
             self._complete_join(group)
         else:
             self._end_joining_in(group, group.rebalance_timeout_ms)
@@ -310,7 +307,7 @@ class ClassicProtocol:
         group.join_deadline.set(milliseconds)
 
     def _end_joining(self, group: ClassicGroup) -> None:
-        """Time is over. A new group waits on while new members still come, as long as the slowest lets it."""
+        """End the join phase, or extend the initial delay while new members keep arriving."""
         if group.has_new_member and group.remaining_delay_ms:
             group.has_new_member = False
             delay_ms = self._services.integer("group.initial.rebalance.delay.ms")
@@ -321,16 +318,16 @@ class ClassicProtocol:
             self._complete_join(group)
 
     def _maybe_complete_join(self, group: ClassicGroup) -> None:
-        """End the joining when everybody is there; a new group's first one waits for its time instead."""
+        """End the join phase if all members have joined, except during the initial delay."""
         if (
             group.state is ClassicState.PREPARING_REBALANCE
             and group.previous_state is not ClassicState.EMPTY
-            and group.has_everybody_joined()
+            and group.have_all_joined()
         ):
             self._complete_join(group)
 
     def _complete_join(self, group: ClassicGroup) -> None:
-        """Begin the next generation with those that are there."""
+        """Start the next generation with the members that joined."""
         if group.join_deadline is not None:
             group.join_deadline.cancel()
         for member in list(group.members.values()):
@@ -338,7 +335,7 @@ class ClassicProtocol:
                 group.remove(member.member_id)
                 member.dismiss(UnknownMemberId())
         if not group.elect_leader() and group.members:
-            self._end_joining_in(group, group.rebalance_timeout_ms)  # only silent static members: sessions decide
+            self._end_joining_in(group, group.rebalance_timeout_ms)  # wait for the static members' sessions
             return
         group.has_new_member = False
         group.begin_generation(self._now_ms())
@@ -349,7 +346,7 @@ class ClassicProtocol:
             group.pending_syncs.add(member.member_id)
             member.is_new = False
             self._start_session(group, member, member.session_timeout_ms)
-            member.answer_join(self._generation(group, member, is_leader=group.is_leader(member.member_id)))
+            member.complete_join(self._generation(group, member, is_leader=group.is_leader(member.member_id)))
         if group.sync_deadline is None:
             group.sync_deadline = self._services.deadline(partial(self._expire_syncs, group))
         group.sync_deadline.cancel()
@@ -359,25 +356,25 @@ class ClassicProtocol:
         try:
             self._shard.commit([group.record({})])
         except KafkaError as error:
-            _log.warning("an empty group is not stored", extra={"group": group.group_id, "error": error})
+            _log.warning("failed to store an empty group", extra={"group": group.group_id, "error": error})
 
     # -- SyncGroup ------------------------------------------------------------------------------------------------
 
     def sync(self, request: SyncRequest, reply: SyncReply) -> None:
-        """Hand a member its assignment: now, or when the leader has brought it."""
+        """Return a member's assignment, now or once the leader has sent it."""
         try:
             group = self._check_sync(request)
         except KafkaError as error:
             reply(SyncOutcome(error=error))
             return
         member = group.members[request.member_id]
-        member.answer_sync(SyncOutcome(error=RebalanceInProgress()))
+        member.complete_sync(SyncOutcome(error=RebalanceInProgress()))
         member.sync_reply = reply
         group.pending_syncs.discard(request.member_id)
         if not group.pending_syncs and group.sync_deadline is not None:
             group.sync_deadline.cancel()
         if group.state is ClassicState.STABLE:
-            self._answer_syncs(group, [member])
+            self._complete_syncs(group, [member])
         elif group.is_leader(request.member_id):
             self._assign(group, {member_id: request.assignments.get(member_id, b"") for member_id in group.members})
 
@@ -401,14 +398,14 @@ class ClassicProtocol:
         try:
             self._shard.commit([group.record(assignments)])
         except KafkaError as error:
-            self._refuse_syncs(group, coordinator_error(error) or error)
+            self._fail_syncs(group, coordinator_error(error) or error)
             self._maybe_prepare_rebalance(group, "the assignment cannot be stored")
             return
         group.state_timestamp_ms = now_ms
-        self._answer_syncs(group, list(group.members.values()))
+        self._complete_syncs(group, list(group.members.values()))
 
-    def _answer_syncs(self, group: ClassicGroup, members: Sequence[ClassicMember]) -> None:
-        """Answer those that wait for an assignment once it is durable."""
+    def _complete_syncs(self, group: ClassicGroup, members: Sequence[ClassicMember]) -> None:
+        """Complete waiting SyncGroup requests once the assignment is durable."""
         waiting = [(member, reply) for member in members if (reply := member.sync_reply) is not None]
         outcomes = [
             SyncOutcome(
@@ -420,34 +417,34 @@ class ClassicProtocol:
             member.sync_reply = None
             self._start_session(group, member, member.session_timeout_ms)
 
-        def answer(error: KafkaError | None) -> None:
+        def respond(error: KafkaError | None) -> None:
             for (_, reply), outcome in zip(waiting, outcomes, strict=True):
                 reply(outcome if error is None else SyncOutcome(error=error))
 
-        self._shard.when_durable(answer)
+        self._shard.when_durable(respond)
 
-    def _refuse_syncs(self, group: ClassicGroup, error: KafkaError) -> None:
-        """The generation will have no assignment: tell those that wait for it."""
+    def _fail_syncs(self, group: ClassicGroup, error: KafkaError) -> None:
+        """Fail the waiting SyncGroup requests of an abandoned generation."""
         for member in group.members.values():
             member.assignment = b""
             if member.sync_reply is not None:
                 self._start_session(group, member, member.session_timeout_ms)
-                member.answer_sync(SyncOutcome(error=error))
+                member.complete_sync(SyncOutcome(error=error))
 
     def _expire_syncs(self, group: ClassicGroup) -> None:
-        """Members that never asked for their assignment are gone."""
+        """Remove members that did not send SyncGroup in time."""
         if not group.is_in(ClassicState.COMPLETING_REBALANCE, ClassicState.STABLE) or not group.pending_syncs:
             return
         for member_id in list(group.pending_syncs):
             member = group.remove(member_id)
             if member is not None:
                 member.dismiss(UnknownMemberId())
-        self.prepare_rebalance(group, "members did not ask for their assignment")
+        self.prepare_rebalance(group, "members did not send SyncGroup in time")
 
     # -- Heartbeat ------------------------------------------------------------------------------------------------
 
     def heartbeat(self, group_id: str, member_id: str, group_instance_id: str | None, generation_id: int) -> None:
-        """Go on with a member's session. Raises what the member must know, `RebalanceInProgress` above all."""
+        """Extend a member's session. Raises `RebalanceInProgress` or a membership error."""
         group = self._shard.groups.get(group_id)
         if not isinstance(group, ClassicGroup):
             raise UnknownMemberId
@@ -463,7 +460,7 @@ class ClassicProtocol:
     def leave(
         self, group_id: str, leaving: Sequence[LeavingMember], reply: Callable[[list[LeaveOutcome]], None]
     ) -> None:
-        """Let members go, and the others rebalance."""
+        """Remove members and rebalance the rest."""
         group = self._shard.groups.get(group_id)
         outcomes = []
         for one in leaving:
@@ -506,16 +503,16 @@ class ClassicProtocol:
         member.session.set(milliseconds)
 
     def _expire_session(self, group: ClassicGroup, member: ClassicMember) -> None:
-        """A member was not heard of for too long. One that waits for us gets its session anew with the answer."""
-        if member.is_excused or group.members.get(member.member_id) is not member:
+        """Remove a member whose session expired, unless it is waiting for a response."""
+        if member.is_awaiting_response or group.members.get(member.member_id) is not member:
             return
-        _log.info("a member is gone", extra={"group": group.group_id, "member": member.member_id})
+        _log.info("removing timed-out member", extra={"group": group.group_id, "member": member.member_id})
         group.remove(member.member_id)
         member.dismiss(UnknownMemberId())
-        self._after_removal(group, f"the session of member {member.member_id} is over")
+        self._after_removal(group, f"the session of member {member.member_id} expired")
 
     def _expire_pending_join(self, group: ClassicGroup, member_id: str) -> None:
-        """Somebody got an id and did not come back with it."""
+        """Discard an issued member id that was never used."""
         group.remove(member_id)
         if group.state is ClassicState.PREPARING_REBALANCE:
             self._maybe_complete_join(group)

@@ -1,7 +1,4 @@
-"""What members of classic groups ask for, and what they are told. Values only; versions have been translated away.
-
-Answers may come later: whoever asks hands in what is to be called with the outcome, once.
-"""
+"""Version-independent requests and results of the classic protocol. Each reply callback is called once."""
 
 from __future__ import annotations
 
@@ -15,14 +12,14 @@ NO_GENERATION = -1
 
 
 class AssignmentProtocol(NamedTuple):
-    """An assignor that a member can use, with what it wants the leader to know."""
+    """An assignor that a member supports, with its metadata for the leader."""
 
     name: str
     metadata: bytes
 
 
 class JoiningMember(NamedTuple):
-    """A member as the leader gets to see it."""
+    """A member as listed in the leader's JoinGroup response."""
 
     member_id: str
     group_instance_id: str | None
@@ -31,7 +28,7 @@ class JoiningMember(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinRequest:
-    """Somebody wants to be in the next generation."""
+    """A JoinGroup request."""
 
     group_id: str
     member_id: str
@@ -44,14 +41,14 @@ class JoinRequest:
     protocol_type: str
     protocols: Sequence[AssignmentProtocol]
     must_know_member_id: bool = True
-    """A new member gets its id first and comes again with it (KIP-394)."""
+    """Whether a new member must rejoin with an issued member id (KIP-394)."""
     can_skip_assignment: bool = True
-    """A returning static leader can be told that its group needs no assignment (KIP-814)."""
+    """Whether a returning static leader supports skipping the assignment (KIP-814)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinOutcome:
-    """The generation that was formed, or why the member is not in it."""
+    """The new generation, or an error."""
 
     member_id: str
     error: KafkaError | None = None
@@ -65,7 +62,7 @@ class JoinOutcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncRequest:
-    """A member asks for its assignment; the leader brings everybody's."""
+    """A SyncGroup request. The leader's contains all assignments."""
 
     group_id: str
     member_id: str
@@ -78,7 +75,7 @@ class SyncRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SyncOutcome:
-    """A member's assignment, or why it has none."""
+    """A member's assignment, or an error."""
 
     error: KafkaError | None = None
     protocol_type: str | None = None
@@ -87,14 +84,14 @@ class SyncOutcome:
 
 
 class LeavingMember(NamedTuple):
-    """Who leaves, or is made to: `member_id` is empty where an administrator only knows the instance."""
+    """A member to remove. `member_id` is empty when an administrator removes it by instance id."""
 
     member_id: str
     group_instance_id: str | None
 
 
 class LeaveOutcome(NamedTuple):
-    """What became of one `LeavingMember`."""
+    """The result for one `LeavingMember`."""
 
     member_id: str
     group_instance_id: str | None

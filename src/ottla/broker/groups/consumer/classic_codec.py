@@ -1,7 +1,4 @@
-"""The subscriptions and assignments that consumers of classic groups exchange, as a broker reads and writes them.
-
-Brokers look into them only where such consumers are in one group with members of the new protocol.
-"""
+"""Codecs for classic subscriptions and assignments, needed only in groups that mix both protocols."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from ottla.protocol.primitives import DecodeError
 
 
 def decode_subscription(data: bytes) -> ConsumerProtocolSubscription:
-    """Raises `DecodeError` for what is no subscription of a consumer."""
+    """Decode a consumer subscription. Raises `DecodeError`."""
     try:
         return decode_versioned(ConsumerProtocolSubscription, data)
     except UnsupportedVersion as error:
@@ -27,7 +24,7 @@ def decode_subscription(data: bytes) -> ConsumerProtocolSubscription:
 
 
 def owned_partitions(subscription: ConsumerProtocolSubscription, topics: GroupTopics) -> Assignment:
-    """Return what a subscription says that its sender owns, as far as the topics are there."""
+    """Return a subscription's owned partitions, omitting deleted topics."""
     return of_topics(
         (topic.topic_id, owned.partitions)
         for owned in subscription.owned_partitions
@@ -36,7 +33,7 @@ def owned_partitions(subscription: ConsumerProtocolSubscription, topics: GroupTo
 
 
 def decode_assignment(data: bytes, topics: GroupTopics) -> Assignment:
-    """Return the partitions of an assignment whose topics are there. Raises `DecodeError`."""
+    """Decode an assignment, omitting deleted topics. Raises `DecodeError`."""
     try:
         assignment = decode_versioned(ConsumerProtocolAssignment, data)
     except UnsupportedVersion as error:
@@ -49,7 +46,7 @@ def decode_assignment(data: bytes, topics: GroupTopics) -> Assignment:
 
 
 def encode_assignment(partitions: Assignment, subscription: bytes, topics: GroupTopics) -> bytes:
-    """Return an assignment in the version in which its receiver subscribed."""
+    """Encode an assignment in the version of the member's subscription."""
     named = {topics.name_of(topic_id): numbers for topic_id, numbers in by_topic(partitions).items()}
     assignment = ConsumerProtocolAssignment(
         assigned_partitions=[

@@ -1,8 +1,8 @@
-"""Members of a consumer group that speak JoinGroup, SyncGroup, Heartbeat and LeaveGroup (live migration, KIP-848).
+"""Consumer group members that use the classic protocol (online migration, KIP-848).
 
-Their generation is their member epoch. Nobody leads and nobody waits: JoinGroup takes the member a step towards its
-target as a heartbeat of the new protocol does, SyncGroup hands out what it has, and Heartbeat says to rejoin when there
-is a further step to take. Whoever does not follow within its rebalance timeout is removed.
+Their generation is their member epoch, and there is no leader. JoinGroup reconciles the member one step, SyncGroup
+returns its assignment, and Heartbeat asks it to rejoin when another step is possible. A member that does not comply
+within its rebalance timeout is removed.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class ClassicMembers:
     # -- JoinGroup ------------------------------------------------------------------------------------------------
 
     def join(self, group: ConsumerGroup, request: JoinRequest, reply: JoinReply) -> None:
-        """Take somebody in, or a step further; the answer comes when that is durable."""
+        """Add or reconcile a member; `reply` is called once the result is durable."""
         try:
             outcome = self._join(group, request)
         except KafkaError as error:
@@ -64,8 +64,8 @@ class ClassicMembers:
         )
 
     def _join(self, group: ConsumerGroup, request: JoinRequest) -> JoinOutcome:
-        around = self._consumer.circumstances(group.group_id)
-        check_size(group, request.member_id, around.max_size)
+        context = self._consumer.heartbeat_context(group.group_id)
+        check_size(group, request.member_id, context.max_size)
         _check_protocols(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.must_know_member_id:
@@ -78,7 +78,7 @@ class ClassicMembers:
             subscription = decode_subscription(request.protocols[0].metadata)
         except DecodeError as error:
             raise InconsistentGroupProtocol(f"the subscription cannot be read: {error}") from None
-        said = replace(
+        updated = replace(
             before,
             instance_id=instance_id,
             rack_id=subscription.rack_id or before.rack_id,
@@ -90,7 +90,7 @@ class ClassicMembers:
             server_assignor=None,
             classic=ClassicMember(request.session_timeout_ms, tuple(request.protocols)),
         )
-        member = advance(draft, before, said, owned_partitions(subscription, around.topics), around)
+        member = advance(draft, before, updated, owned_partitions(subscription, context.topics), context)
         if self._consumer.maybe_downgrade(draft) is None:
             self._consumer.commit(draft)
             self._expect_sync(group.group_id, member)
@@ -114,7 +114,7 @@ class ClassicMembers:
     # -- SyncGroup and Heartbeat ----------------------------------------------------------------------------------
 
     def sync(self, group: ConsumerGroup, request: SyncRequest, reply: SyncReply) -> None:
-        """Hand out what the member has."""
+        """Return the member's current assignment."""
         try:
             member, classic = _claimed(group, request.member_id, request.group_instance_id)
             _check_generation(member, request.generation_id)
@@ -136,7 +136,7 @@ class ClassicMembers:
     def heartbeat(
         self, group: ConsumerGroup, member_id: str, group_instance_id: str | None, generation_id: int
     ) -> None:
-        """Go on with a member's session. Raises `RebalanceInProgress` where it can take a step by rejoining."""
+        """Extend a member's session. Raises `RebalanceInProgress` if it should rejoin."""
         member, _ = _claimed(group, member_id, group_instance_id)
         _check_generation(member, generation_id)
         self._consumer.start_session(group.group_id, member)
@@ -156,17 +156,17 @@ class ClassicMembers:
         leaving: Sequence[LeavingMember],
         reply: Callable[[list[LeaveOutcome]], None],
     ) -> None:
-        """Let members go, of either protocol: administrators remove members this way too."""
+        """Remove members of either protocol; administrators use this request too."""
         outcomes: list[LeaveOutcome] = []
-        gone: list[str] = []
+        removed: list[str] = []
         for one in leaving:
             try:
-                gone.append(_leaving_member(group, one).member_id)
+                removed.append(_leaving_member(group, one).member_id)
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, None))
             except KafkaError as error:
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, error))
-        if gone:
-            self._consumer.remove(group, dict.fromkeys(gone))
+        if removed:
+            self._consumer.remove(group, dict.fromkeys(removed))
         self._shard.when_durable(
             lambda error: reply(outcomes if error is None else [one._replace(error=error) for one in outcomes])
         )
@@ -184,10 +184,10 @@ def _leaving_member(group: ConsumerGroup, leaving: LeavingMember) -> ConsumerMem
 
 
 def _claimed(group: ConsumerGroup, member_id: str, instance_id: str | None) -> tuple[ConsumerMember, ClassicMember]:
-    """Return who somebody says to be. Raises `UnknownMemberId` for members of the new protocol, too."""
+    """Return the claimed classic member. Raises `UnknownMemberId`, also for a consumer protocol member."""
     member = group.get_claimed_member(member_id, instance_id)
     if member.classic is None:
-        raise UnknownMemberId(f"member {member_id} speaks the new protocol")
+        raise UnknownMemberId(f"member {member_id} does not use the classic protocol")
     return member, member.classic
 
 
@@ -205,7 +205,7 @@ def _should_rejoin(group: ConsumerGroup, member: ConsumerMember) -> bool:
 
 
 def _check_protocols(group: ConsumerGroup, request: JoinRequest) -> None:
-    """Raise `InconsistentGroupProtocol` for who has no protocol in common with all other classic members."""
+    """Raise `InconsistentGroupProtocol` unless the member shares a protocol with all classic members."""
     common = _common_protocols(member.classic.protocols for member in group.members.values() if member.classic)
     names = {protocol.name for protocol in request.protocols}
     if request.protocol_type != PROTOCOL_TYPE or not names or (common is not None and not names & common):
@@ -213,6 +213,6 @@ def _check_protocols(group: ConsumerGroup, request: JoinRequest) -> None:
 
 
 def _common_protocols(protocols: Iterable[Iterable[AssignmentProtocol]]) -> set[str] | None:
-    """Return the names that all have; None where there is nobody."""
+    """Return the protocol names common to all members, or None without members."""
     sets = [{protocol.name for protocol in one} for one in protocols]
     return set.intersection(*sets) if sets else None

@@ -1,4 +1,4 @@
-"""A consumer group as administrators see it: epochs, members, what they have and what they shall have."""
+"""The description of a consumer group: epochs, members, and current and target assignments."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class AssignedTopic(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribedMember:
-    """A member. `assigned` includes what it was told to give up and may still read."""
+    """A member. `assigned` includes partitions pending revocation."""
 
     member: ConsumerMember
     assigned: Sequence[AssignedTopic]
@@ -33,7 +33,7 @@ class DescribedMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DescribedConsumerGroup:
-    """A group as of now; members in the order of their ids."""
+    """A group, with members sorted by id."""
 
     group: ConsumerGroup
     assignor_name: str
@@ -43,7 +43,7 @@ class DescribedConsumerGroup:
 def describe_consumer_group(
     group: ConsumerGroup, topics: GroupTopics, settings: GroupSettings
 ) -> DescribedConsumerGroup:
-    """Return a group with names instead of ids; topics that are gone are left out."""
+    """Describe a group, resolving topic ids to names and omitting deleted topics."""
     return DescribedConsumerGroup(
         group=group,
         assignor_name=group.choose_assignor(settings.assignors[0]),

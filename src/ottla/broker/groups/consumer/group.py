@@ -1,13 +1,10 @@
-"""A consumer group (KIP-848): its members, its epochs, and the assignment that it is on its way to.
+"""A consumer group (KIP-848): its members, epochs and target assignment, changed only by replay.
 
-    Empty ──somebody joins──▶ Assigning ──a target is there──▶ Reconciling ──all have reached it──▶ Stable
-                                  ▲                                │                                 │
-                                  └────────the group changes───────┴─────────────────────────────────┘
+    Empty -> Assigning -> Reconciling -> Stable
 
-State only, and all of it changes by replay: three epochs drive everything. The *group epoch* rises when members, what
-they want, or topics change. The *assignment epoch* is the group epoch that the target is for. A *member epoch* is the
-assignment epoch that a member has reached. What the next step is, `consumer_decisions` says; who is silent for too
-long, `consumer_sessions`.
+The *group epoch* increases when members, subscriptions or topics change, which returns the group to Assigning. The
+*assignment epoch* is the group epoch of the target assignment. A *member epoch* is the assignment epoch that a member
+has reached. `heartbeat` makes the decisions, and `service` runs the timers.
 """
 
 from __future__ import annotations
@@ -51,7 +48,7 @@ from ottla.protocol.schema import Message
 
 PROTOCOL_TYPE: Final = "consumer"
 FIRST_EPOCH: Final = 1
-"""Of a group that was never written: a member of an epoch that is not 0 is one that has joined."""
+"""The epoch of a new group; member epoch 0 is reserved for joining."""
 NEVER: Final = 0
 UNKNOWN_VERSION: Final = -1
 VALUE_VERSION: Final = 0
@@ -68,7 +65,7 @@ GROUP_KEYS: Final[tuple[type[Message], ...]] = (
 
 
 class ConsumerState(StrEnum):
-    """The states, spelled as Kafka tells them."""
+    """Group states, with Kafka's names."""
 
     EMPTY = "Empty"
     ASSIGNING = "Assigning"
@@ -78,7 +75,7 @@ class ConsumerState(StrEnum):
 
 @dataclass(slots=True, eq=False)
 class ConsumerGroup:
-    """One group of the new protocol. Members of the classic protocol may be in it (live migration)."""
+    """A consumer group. It may contain classic members during online migration."""
 
     group_id: str
     group_epoch: int = FIRST_EPOCH
@@ -89,15 +86,15 @@ class ConsumerGroup:
     static_members: dict[str, str] = field(default_factory=dict)
     """Member ids by group instance id."""
     targets: dict[str, Assignment] = field(default_factory=dict)
-    """What members shall have in the end, by member id."""
+    """Target assignments by member id."""
     holders: dict[TopicIdPartition, str] = field(default_factory=dict)
-    """Who has a partition, or has not given it up yet."""
+    """The current owner of each partition, including partitions pending revocation."""
     patterns: dict[str, MatchedTopics] = field(default_factory=dict)
-    """What the patterns of members matched."""
+    """The topics matched by each subscription pattern."""
     hashed_version: int = UNKNOWN_VERSION
     """The version of the metadata that `metadata_hash` was last compared with. Not stored."""
 
-    # -- what every group is --------------------------------------------------------------------------------------
+    # -- the Group interface ----------------------------------------------------------------------------------------
 
     @property
     def group_type(self) -> GroupType:
@@ -129,18 +126,18 @@ class ConsumerGroup:
         return any(topic in self.topics_of(member) for member in self.members.values())
 
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
-        """Raise what a commit is refused with as a whole; an empty group takes offsets from anybody."""
-        is_nobody = claim.epoch < 0 and not claim.member_id and claim.group_instance_id is None
-        if (claim.epoch < 0 and self.is_empty) or (is_transactional and is_nobody):
+        """Raise if the commit is not allowed. An empty group accepts commits from non-members."""
+        is_non_member = claim.epoch < 0 and not claim.member_id and claim.group_instance_id is None
+        if (claim.epoch < 0 and self.is_empty) or (is_transactional and is_non_member):
             return
         member = self.get_member(claim.member_id)
         if member.classic is None and not is_transactional and not claim.knows_member_epochs:
-            raise UnsupportedVersion("a member of a consumer group commits with its member epoch")
+            raise UnsupportedVersion("members of a consumer group must use OffsetCommit v9 or later")
         if claim.epoch > member.member_epoch:
             raise _stale(member, claim.epoch)
 
     def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
-        """Raise what a commit of an earlier epoch is refused with, unless the partitions were its all the time."""
+        """Reject a commit from an earlier epoch, unless the member has owned the partitions ever since."""
         member = self.members.get(claim.member_id)
         if member is None or claim.epoch >= member.member_epoch:
             return
@@ -148,7 +145,7 @@ class ConsumerGroup:
             raise _stale(member, claim.epoch)
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:
-        """Raise what keeps a member from reading offsets; who does not say to be one may."""
+        """Validate the member epoch, if the request claims membership."""
         if claim.epoch < 0 and not claim.member_id:
             return
         member = self.get_member(claim.member_id)
@@ -156,7 +153,7 @@ class ConsumerGroup:
             raise _stale(member, claim.epoch)
 
     def check_offset_delete(self) -> None:
-        """What members read is known, so that each topic is decided on its own."""
+        """Allow the request: subscriptions are known, so each topic is checked separately."""
 
     def check_delete(self) -> None:
         if self.members:
@@ -166,15 +163,15 @@ class ConsumerGroup:
         return commit_timestamp_ms
 
     def touch(self, member_id: str) -> None:
-        """Heartbeats alone keep a member of this protocol alive."""
+        """Do nothing: only heartbeats extend a session in this protocol."""
 
     def close(self) -> None:
-        """Its timers are those of `consumer_sessions`."""
+        """Do nothing: `ConsumerProtocol` owns the timers."""
 
     # -- members --------------------------------------------------------------------------------------------------
 
     def get_member(self, member_id: str) -> ConsumerMember:
-        """Raises `UnknownMemberId`."""
+        """Return a member. Raises `UnknownMemberId`."""
         member = self.members.get(member_id)
         if member is None:
             raise UnknownMemberId(f"there is no member {member_id} in group {self.group_id}")
@@ -185,25 +182,25 @@ class ConsumerGroup:
         return None if member_id is None else self.members[member_id]
 
     def get_static_member(self, instance_id: str, member_id: str) -> ConsumerMember:
-        """Raises `UnknownMemberId`, or `FencedInstanceId` where another member has the instance's place."""
+        """Return a static member. Raises `UnknownMemberId`, or `FencedInstanceId` if it was replaced."""
         member = self.find_static_member(instance_id)
         if member is None:
             raise UnknownMemberId(f"there is no instance {instance_id} in group {self.group_id}")
         if member.member_id != member_id:
-            raise FencedInstanceId(f"member {member.member_id} has taken the place of {member_id} as {instance_id}")
+            raise FencedInstanceId(f"member {member.member_id} has replaced {member_id} as {instance_id}")
         return member
 
     def get_claimed_member(self, member_id: str, instance_id: str | None) -> ConsumerMember:
-        """Return who somebody says to be, by its instance where it has one."""
+        """Return the claimed member, by instance id if there is one."""
         return self.get_member(member_id) if instance_id is None else self.get_static_member(instance_id, member_id)
 
     def topics_of(self, member: ConsumerMember) -> frozenset[str]:
-        """The names of the topics that a member wants, as far as its pattern is known to match any."""
+        """Return a member's subscribed topics, including the known matches of its pattern."""
         matched = self.patterns.get(member.subscribed_pattern)
         return member.subscribed_topics if matched is None else member.subscribed_topics | matched.topics
 
     def subscribed_topics(self) -> frozenset[str]:
-        """The names of all topics that somebody wants."""
+        """Return the topics that any member subscribes to."""
         return frozenset().union(*map(self.topics_of, self.members.values()))
 
     def pattern_subscribers(self, pattern: str) -> int:
@@ -213,7 +210,7 @@ class ConsumerGroup:
         return {member.subscribed_pattern for member in self.members.values() if member.subscribed_pattern}
 
     def choose_assignor(self, default: str) -> str:
-        """The assignor that most of those members want that want one; among equals the first that was wanted."""
+        """Return the assignor with the most votes; the first one voted for wins a tie."""
         votes: dict[str, int] = {}
         for member in self.members.values():
             if member.server_assignor is not None:
@@ -264,7 +261,7 @@ class ConsumerGroup:
         ]
 
     def records(self) -> Iterable[CoordinatorRecord]:
-        """Return the records that make the whole group."""
+        """Yield the records that recreate the group."""
         for member in self.members.values():
             yield member.subscription_record(self.group_id)
         yield self.epoch_record(self.group_epoch, self.metadata_hash)
@@ -277,7 +274,7 @@ class ConsumerGroup:
     # -- replay ---------------------------------------------------------------------------------------------------
 
     def copy(self) -> ConsumerGroup:
-        """Return a group to try decisions on."""
+        """Return a copy for a `Draft` to modify."""
         return replace(
             self,
             members=dict(self.members),
@@ -288,7 +285,7 @@ class ConsumerGroup:
         )
 
     def replay(self, record: CoordinatorRecord) -> None:
-        """Apply one record, in any order: a compacted log keeps each key's newest, wherever that stands."""
+        """Apply one record. Any order is valid, because compaction keeps only each key's newest record."""
         match record.key:
             case ConsumerGroupMetadataKey():
                 self._replay_epoch(record.value)
@@ -374,7 +371,7 @@ class ConsumerGroup:
 
 
 def _stale(member: ConsumerMember, epoch: int) -> KafkaError:
-    """Return what a member is told that says to be in another epoch than it is: what its protocol knows."""
+    """Return the epoch mismatch error of the member's protocol."""
     kind = StaleMemberEpoch if member.classic is None else IllegalGeneration
     return kind(f"member {member.member_id} is in epoch {member.member_epoch}, not {epoch}")
 

@@ -1,13 +1,12 @@
-"""What becomes of a consumer group when a member says something or goes. Decides only: the result is records.
+"""Consumer group decisions for heartbeats and departures. They produce records and change nothing.
 
-A decision works on a draft, which replays each record that it is given as the shard will, so that later steps of the
-same decision see earlier ones. The steps of a heartbeat, in order:
+A `Draft` replays each record as it is added, so later steps see earlier ones. A heartbeat has five steps:
 
-1. find the member, and check that it may speak for who it says to be;
-2. take over what it says of itself;
-3. raise the group's epoch when that, or the topics themselves, changed what anybody shall have;
-4. compute a new target when the group's epoch is ahead of the target's, at most once per assignment interval;
-5. take the member a step further towards its target (`reconciliation`).
+1. Find and validate the member.
+2. Update its metadata and subscription.
+3. Bump the group epoch if subscriptions or topics changed.
+4. Compute a new target assignment if needed, at most once per assignment interval.
+5. Reconcile the member one step towards its target (`reconciliation`).
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from typing import TypeVar
 from ottla.broker.groups.assignors import ASSIGNORS, AssignableMember, TopicIdPartition
 from ottla.broker.groups.consumer.group import NEVER, UNKNOWN_VERSION, ConsumerGroup
 from ottla.broker.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH, ConsumerMember
-from ottla.broker.groups.consumer.reconciliation import Surroundings, Target, reconcile
+from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
 from ottla.broker.groups.consumer.requests import Heartbeat
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, check_pattern, match_topics, pattern_key
 from ottla.broker.groups.group_topics import GroupTopics
@@ -33,24 +32,24 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
-    """What decisions depend on besides the group: topics, settings, the time."""
+class HeartbeatContext:
+    """The inputs of a decision besides the group."""
 
     topics: GroupTopics
     assignors: Sequence[str]
-    """Names of the assignors that are allowed; the first is used where no member wants a certain one."""
+    """The allowed assignors; the first is the default."""
     assignment_interval_ms: int
     max_size: int
     now_ms: int
 
 
 class Draft:
-    """A group as it will be once `records` are committed. The group that it was made of stays as it is."""
+    """A copy-on-write view of a group as it will be once `records` are committed."""
 
     __slots__ = ("_is_copy", "group", "records")
 
     def __init__(self, group: ConsumerGroup, records: Iterable[CoordinatorRecord] = ()) -> None:
-        """`group` may be a new one, or one that `records` make."""
+        """`group` must already reflect `records`."""
         self.group = group
         self.records: list[CoordinatorRecord] = list(records)
         self._is_copy = False
@@ -64,14 +63,14 @@ class Draft:
             self.group.replay(record)
 
 
-# -- a member speaks --------------------------------------------------------------------------------------------------
+# -- heartbeats --------------------------------------------------------------------------------------------------------
 
 
-def decide_heartbeat(draft: Draft, beat: Heartbeat, around: Circumstances) -> tuple[ConsumerMember, ConsumerMember]:
-    """Have a member join or go on; returns it as it was and as it is then. Raises what it must know."""
-    check_size(draft.group, beat.member_id, around.max_size)
+def decide_heartbeat(draft: Draft, beat: Heartbeat, context: HeartbeatContext) -> tuple[ConsumerMember, ConsumerMember]:
+    """Apply a heartbeat and return the member before and after it. Raises the error for the member."""
+    check_size(draft.group, beat.member_id, context.max_size)
     before = _find_member(draft, beat)
-    said = replace(
+    updated = replace(
         before,
         instance_id=_newer(beat.instance_id, before.instance_id),
         rack_id=_newer(beat.rack_id, before.rack_id),
@@ -85,11 +84,11 @@ def decide_heartbeat(draft: Draft, beat: Heartbeat, around: Circumstances) -> tu
         server_assignor=_newer(beat.server_assignor, before.server_assignor),
         classic=None,
     )
-    return before, advance(draft, before, said, beat.owned, around)
+    return before, advance(draft, before, updated, beat.owned, context)
 
 
 def check_size(group: ConsumerGroup, member_id: str, max_size: int) -> None:
-    """Raise `GroupMaxSizeReached` for somebody new in a group that is full."""
+    """Raise `GroupMaxSizeReached` for a new member of a full group."""
     if len(group.members) >= max_size and member_id not in group.members:
         raise GroupMaxSizeReached(f"group {group.group_id} has {max_size} members already")
 
@@ -97,34 +96,34 @@ def check_size(group: ConsumerGroup, member_id: str, max_size: int) -> None:
 def advance(
     draft: Draft,
     before: ConsumerMember,
-    said: ConsumerMember,
+    updated: ConsumerMember,
     owned: AbstractSet[TopicIdPartition] | None,
-    around: Circumstances,
+    context: HeartbeatContext,
 ) -> ConsumerMember:
-    """Take over what a member says of itself, and take it a step further; returns it as it is then."""
-    has_new_names = said.subscribed_topics != before.subscribed_topics
-    has_new_pattern = said.subscribed_pattern != before.subscribed_pattern
+    """Store a member's updated metadata, reconcile it one step and return the result."""
+    has_new_names = updated.subscribed_topics != before.subscribed_topics
+    has_new_pattern = updated.subscribed_pattern != before.subscribed_pattern
     if has_new_pattern:
-        _check_new_pattern(draft.group, said.subscribed_pattern)
-    default = around.assignors[0]
+        _check_new_pattern(draft.group, updated.subscribed_pattern)
+    default = context.assignors[0]
     assignor = draft.group.choose_assignor(default)
-    if said != before or said.member_id not in draft.group.members:
-        draft.apply(said.subscription_record(draft.group.group_id))
+    if updated != before or updated.member_id not in draft.group.members:
+        draft.apply(updated.subscription_record(draft.group.group_id))
     if has_new_pattern:
         _drop_unused_patterns(draft)
-    is_pattern_known = not said.subscribed_pattern or said.subscribed_pattern in draft.group.patterns
+    is_pattern_known = not updated.subscribed_pattern or updated.subscribed_pattern in draft.group.patterns
     has_new_topics = has_new_names or (has_new_pattern and is_pattern_known)
     has_new_assignor = draft.group.choose_assignor(default) != assignor
-    maybe_raise_epoch(draft, around.topics, is_due=has_new_topics or has_new_assignor)
-    _maybe_assign(draft, around)
-    return _reconcile(draft, said, owned, around, is_changed=has_new_names or has_new_pattern)
+    maybe_raise_epoch(draft, context.topics, is_due=has_new_topics or has_new_assignor)
+    _maybe_assign(draft, context)
+    return _reconcile(draft, updated, owned, context, is_changed=has_new_names or has_new_pattern)
 
 
-def _newer(said: T | None, known: T) -> T:
-    return known if said is None else said
+def _newer(updated: T | None, known: T) -> T:
+    return known if updated is None else updated
 
 
-# -- 1. who speaks ----------------------------------------------------------------------------------------------------
+# -- 1. find the member ------------------------------------------------------------------------------------------------
 
 
 def _find_member(draft: Draft, beat: Heartbeat) -> ConsumerMember:
@@ -136,17 +135,17 @@ def _find_member(draft: Draft, beat: Heartbeat) -> ConsumerMember:
 
 
 def join_member(draft: Draft, member_id: str, instance_id: str | None, *, is_classic: bool = False) -> ConsumerMember:
-    """Return who joins: a new member, one that starts anew, or one that takes the place of its static predecessor.
+    """Return the joining member: new, rejoining, or replacing a static member.
 
-    A place is taken over only once its member has left for now, or where one of the two speaks the classic protocol,
-    which knows no such leaving. Raises `UnreleasedInstanceId`.
+    Raises `UnreleasedInstanceId` if the static member has not left, unless either side uses the classic protocol, which
+    has no temporary leave.
     """
     group = draft.group
     holder = None if instance_id is None else group.find_static_member(instance_id)
     if holder is None:
         return group.members.get(member_id) or ConsumerMember(member_id=member_id)
-    if not (holder.has_left_for_now or is_classic or holder.classic is not None):
-        raise UnreleasedInstanceId(f"member {holder.member_id} is {instance_id} still")
+    if not (holder.has_left_temporarily or is_classic or holder.classic is not None):
+        raise UnreleasedInstanceId(f"instance id {instance_id} is still used by member {holder.member_id}")
     member = replace(holder, member_id=member_id, member_epoch=JOIN_EPOCH, previous_member_epoch=JOIN_EPOCH)
     draft.apply(
         *group.member_tombstones(holder.member_id),
@@ -158,9 +157,9 @@ def join_member(draft: Draft, member_id: str, instance_id: str | None, *, is_cla
 
 
 def _check_epoch(member: ConsumerMember, beat: Heartbeat) -> None:
-    """Raise `FencedMemberEpoch` for a member that is not where this broker knows it to be.
+    """Raise `FencedMemberEpoch` if the member's epoch is wrong.
 
-    One epoch behind is fine where the last answer may have got lost: then it owns nothing that it does not have.
+    The previous epoch is accepted, as a response may have been lost, if the member owns only assigned partitions.
     """
     if beat.member_epoch == member.member_epoch:
         return
@@ -171,7 +170,7 @@ def _check_epoch(member: ConsumerMember, beat: Heartbeat) -> None:
         )
 
 
-# -- 2. what it wants -------------------------------------------------------------------------------------------------
+# -- 2. subscriptions --------------------------------------------------------------------------------------------------
 
 
 def _check_new_pattern(group: ConsumerGroup, pattern: str) -> None:
@@ -186,7 +185,7 @@ def _drop_unused_patterns(draft: Draft) -> None:
 
 
 def decide_patterns(draft: Draft, topics: GroupTopics, matched_version: int, now_ms: int) -> None:
-    """Match the patterns of all members anew; the group's epoch rises where that finds other topics than before."""
+    """Match all patterns again, and bump the group epoch if the matches changed."""
     is_due = False
     names = list(topics.names())
     for pattern in sorted(draft.group.subscribed_patterns()):
@@ -194,7 +193,7 @@ def decide_patterns(draft: Draft, topics: GroupTopics, matched_version: int, now
         found = MatchedTopics(match_topics(pattern, names), matched_version, now_ms)
         is_due = is_due or found.topics != (frozenset() if known is None else known.topics)
         draft.apply(found.record(draft.group.group_id, pattern))
-    draft.group.hashed_version = UNKNOWN_VERSION  # a pattern that was dropped before may have changed what is wanted
+    draft.group.hashed_version = UNKNOWN_VERSION  # a dropped pattern may have changed the subscribed topics
     maybe_raise_epoch(draft, topics, is_due=is_due)
 
 
@@ -202,7 +201,7 @@ def decide_patterns(draft: Draft, topics: GroupTopics, matched_version: int, now
 
 
 def maybe_raise_epoch(draft: Draft, topics: GroupTopics, *, is_due: bool) -> None:
-    """Raise the epoch where that is due, or where the topics have changed since they were last looked at."""
+    """Bump the group epoch if `is_due` or if the subscribed topics' metadata changed."""
     group = draft.group
     if not is_due and group.hashed_version == topics.version:
         return
@@ -215,15 +214,15 @@ def maybe_raise_epoch(draft: Draft, topics: GroupTopics, *, is_due: bool) -> Non
 # -- 4. the target ----------------------------------------------------------------------------------------------------
 
 
-def _maybe_assign(draft: Draft, around: Circumstances) -> None:
+def _maybe_assign(draft: Draft, context: HeartbeatContext) -> None:
     group = draft.group
-    is_soon = around.now_ms < group.assignment_timestamp_ms + around.assignment_interval_ms
+    is_soon = context.now_ms < group.assignment_timestamp_ms + context.assignment_interval_ms
     if group.group_epoch == group.assignment_epoch or is_soon:
         return
-    topics = around.topics.find(group.subscribed_topics())
-    assignor = ASSIGNORS[group.choose_assignor(around.assignors[0])]
+    topics = context.topics.find(group.subscribed_topics())
+    assignor = ASSIGNORS[group.choose_assignor(context.assignors[0])]
     targets = assignor(
-        {member_id: _assignable(group, member_id, around.topics) for member_id in sorted(group.members)},
+        {member_id: _assignable(group, member_id, context.topics) for member_id in sorted(group.members)},
         {topic.topic_id: len(topic.partitions) for topic in topics},
     )
     changed = [
@@ -231,16 +230,16 @@ def _maybe_assign(draft: Draft, around: Circumstances) -> None:
         for member_id, target in targets.items()
         if target != group.targets.get(member_id)
     ]
-    draft.apply(*changed, group.assignment_epoch_record(group.group_epoch, around.now_ms))
+    draft.apply(*changed, group.assignment_epoch_record(group.group_epoch, context.now_ms))
 
 
 def _assignable(group: ConsumerGroup, member_id: str, topics: GroupTopics) -> AssignableMember:
     member = group.members[member_id]
-    wanted = _wanted(group, member, topics)
+    wanted = _subscribed_ids(group, member, topics)
     return AssignableMember(member.instance_id, wanted, group.target_of(member_id))
 
 
-def _wanted(group: ConsumerGroup, member: ConsumerMember, topics: GroupTopics) -> frozenset[TopicId]:
+def _subscribed_ids(group: ConsumerGroup, member: ConsumerMember, topics: GroupTopics) -> frozenset[TopicId]:
     return frozenset(topic.topic_id for topic in topics.find(group.topics_of(member)))
 
 
@@ -249,42 +248,42 @@ def _wanted(group: ConsumerGroup, member: ConsumerMember, topics: GroupTopics) -
 
 def _reconcile(
     draft: Draft,
-    said: ConsumerMember,
+    updated: ConsumerMember,
     owned: AbstractSet[TopicIdPartition] | None,
-    around: Circumstances,
+    context: HeartbeatContext,
     *,
     is_changed: bool,
 ) -> ConsumerMember:
     group = draft.group
-    if said.is_reconciled_to(group.assignment_epoch) and not is_changed:
-        return said
+    if updated.is_reconciled_to(group.assignment_epoch) and not is_changed:
+        return updated
     following = reconcile(
-        said,
-        Target(group.assignment_epoch, group.target_of(said.member_id)),
-        Surroundings(
+        updated,
+        Target(group.assignment_epoch, group.target_of(updated.member_id)),
+        ReconcileContext(
             owned=owned,
             is_held=group.holders.__contains__,
-            wanted=_wanted(group, said, around.topics),
-            has_changed_its_mind=is_changed,
+            wanted=_subscribed_ids(group, updated, context.topics),
+            has_new_subscription=is_changed,
         ),
     )
-    if following != said:
+    if following != updated:
         draft.records.append(following.assignment_record(group.group_id))
     return following
 
 
-# -- members go -------------------------------------------------------------------------------------------------------
+# -- departures --------------------------------------------------------------------------------------------------------
 
 
 def remove_members(draft: Draft, member_ids: Iterable[str]) -> None:
-    """Take members out; what becomes of the group then is for the caller to decide."""
+    """Remove members; the caller then downgrades the group or calls `decide_after_removal`."""
     for member_id in member_ids:
         draft.apply(*draft.group.member_tombstones(member_id))
     _drop_unused_patterns(draft)
 
 
 def decide_after_removal(draft: Draft, topics: GroupTopics) -> None:
-    """Members have gone, and their partitions are free. A group that nobody is left in is as if it were assigned."""
+    """Bump the group epoch after a removal. An empty group counts as assigned."""
     maybe_raise_epoch(draft, topics, is_due=True)
     group = draft.group
     if group.is_empty:
@@ -292,7 +291,7 @@ def decide_after_removal(draft: Draft, topics: GroupTopics) -> None:
 
 
 def decide_static_leave(draft: Draft, member: ConsumerMember) -> None:
-    """Keep a static member's place and partitions until it is back, or its session is over."""
+    """Keep a static member's assignment until it rejoins or its session expires."""
     left = replace(
         member,
         member_epoch=STATIC_LEAVE_EPOCH,

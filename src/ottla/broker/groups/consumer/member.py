@@ -1,8 +1,4 @@
-"""A member of a consumer group (KIP-848): what it said of itself, and how far it has got with its assignment.
-
-A value; every change makes another one. Also what a member is as records: `ConsumerGroupMemberMetadata` has the first
-half, `ConsumerGroupCurrentMemberAssignment` the second.
-"""
+"""An immutable consumer group member (KIP-848) and its two records: metadata and current assignment."""
 
 from __future__ import annotations
 
@@ -26,24 +22,24 @@ from ottla.protocol.internal.group_records import (
 )
 
 JOIN_EPOCH: Final = 0
-"""Sent by who wants to join; the epoch of a member before it has an assignment."""
+"""Sent to join; also a member's epoch before its first assignment."""
 LEAVE_EPOCH: Final = -1
-"""Sent by who leaves for good."""
+"""Sent to leave permanently."""
 STATIC_LEAVE_EPOCH: Final = -2
-"""Sent by a static member that will come back, and its epoch until then."""
+"""Sent by a static member to leave temporarily; also its epoch until it rejoins."""
 
 VALUE_VERSION: Final = 0
 
 
 class MemberState(IntEnum):
-    """Where a member is on its way to its target, as stored."""
+    """A member's reconciliation state, as stored."""
 
     STABLE = 0
-    """It has what it was to have when its epoch began."""
+    """It has its epoch's target assignment."""
     UNREVOKED_PARTITIONS = 1
-    """It was told to give partitions up and has not said yet that it did."""
+    """It has not yet acknowledged a revocation."""
     UNRELEASED_PARTITIONS = 2
-    """It waits for partitions that others have still."""
+    """It waits for partitions that other members still own."""
     UNKNOWN = 127
     """Written by a newer Kafka."""
 
@@ -54,19 +50,19 @@ class MemberState(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class ClassicMember:
-    """What is kept of a member that speaks JoinGroup and SyncGroup (live migration, KIP-848)."""
+    """The extra metadata of a member that uses the classic protocol."""
 
     session_timeout_ms: int
     protocols: tuple[AssignmentProtocol, ...]
 
 
 Epochs = Mapping[TopicIdPartition, int]
-"""Partitions, each with the member epoch that it was given in (KIP-1251)."""
+"""Partitions, each with the member epoch in which it was assigned (KIP-1251)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerMember:
-    """One member. `assigned` it may read, `pending_revocation` it must give up first; nobody else may have either."""
+    """A member. It exclusively owns both `assigned` and `pending_revocation`."""
 
     member_id: str
     instance_id: str | None = None
@@ -85,27 +81,27 @@ class ConsumerMember:
     pending_revocation: Epochs = field(default_factory=dict)
 
     @property
-    def has_left_for_now(self) -> bool:
-        """True for a static member that said it will come back."""
+    def has_left_temporarily(self) -> bool:
+        """Whether this static member left and is expected to rejoin."""
         return self.member_epoch == STATIC_LEAVE_EPOCH
 
     @property
     def partitions(self) -> list[TopicIdPartition]:
-        """All that nobody else may have because of this member."""
+        """All partitions that the member owns."""
         return [*self.assigned, *self.pending_revocation]
 
     def is_reconciled_to(self, assignment_epoch: int) -> bool:
         return self.state is MemberState.STABLE and self.member_epoch == assignment_epoch
 
     def may_commit(self, partition: TopicIdPartition, epoch: int) -> bool:
-        """Say whether a commit that was sent in an earlier epoch is for a partition that it has had ever since."""
+        """Return whether the member has owned `partition` continuously since `epoch`."""
         given_epoch = self.assigned.get(partition)
         return given_epoch is not None and given_epoch <= epoch <= self.member_epoch
 
     # -- records --------------------------------------------------------------------------------------------------
 
     def subscription_record(self, group_id: str) -> CoordinatorRecord:
-        """Return the record of what the member said of itself."""
+        """Return the record of the member's metadata and subscription."""
         classic = self.classic
         value = ConsumerGroupMemberMetadataValue(
             instance_id=self.instance_id,
@@ -139,7 +135,7 @@ class ConsumerMember:
         return CoordinatorRecord(key, value, VALUE_VERSION)
 
     def with_subscription(self, value: ConsumerGroupMemberMetadataValue) -> ConsumerMember:
-        """Return the member as a record says that it is."""
+        """Return the member with the metadata and subscription of a record."""
         classic = value.classic_member_metadata
         return replace(
             self,
@@ -172,7 +168,7 @@ class ConsumerMember:
 
 
 def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[TopicId, list[int]]:
-    """Return the numbers of partitions by topic, both in order."""
+    """Group partition numbers by topic, sorted."""
     topics: dict[TopicId, list[int]] = {}
     for topic_id, partition in sorted(partitions):
         topics.setdefault(topic_id, []).append(partition)
@@ -180,7 +176,7 @@ def by_topic(partitions: Iterable[TopicIdPartition]) -> dict[TopicId, list[int]]
 
 
 def of_topics(topics: Iterable[tuple[bytes, Iterable[int]]]) -> Assignment:
-    """Return partitions that are given by topic."""
+    """Flatten partitions that are grouped by topic."""
     return frozenset(TopicIdPartition(TopicId(topic_id), number) for topic_id, numbers in topics for number in numbers)
 
 
@@ -196,7 +192,7 @@ def _topic_partitions(epochs: Epochs) -> list[TopicPartitions]:
 
 
 def _epochs(topics: Sequence[TopicPartitions], member_epoch: int) -> dict[TopicIdPartition, int]:
-    """Return partitions with their epochs; before Kafka 4.3 none were stored, and the member's own stands for them."""
+    """Return assignment epochs. Records from before Kafka 4.3 have none, so the member epoch is used."""
     epochs: dict[TopicIdPartition, int] = {}
     for topic in topics:
         given = topic.assignment_epochs or [member_epoch] * len(topic.partitions)

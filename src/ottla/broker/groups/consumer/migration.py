@@ -1,10 +1,8 @@
-"""A group changes its kind while its members go on (KIP-848): classic to consumer and back.
+"""Online conversion between classic and consumer groups (KIP-848), as records that replace one with the other.
 
-Decides only; the result is records that remove the one group and make the other.
-
-* *Upgrade*: somebody joins a classic group of consumers by the new protocol. Members keep what they have; at their next
-  heartbeat they are told to rejoin, and are then members of the consumer group that speak the classic protocol.
-* *Downgrade*: the last member of the new protocol goes. The others form a classic group of that epoch and rebalance.
+A classic group is *upgraded* when a member joins with the consumer protocol. Its members keep their partitions and
+rejoin after their next heartbeat. A consumer group is *downgraded* when only classic members remain; it keeps its epoch
+as the generation and rebalances.
 """
 
 from __future__ import annotations
@@ -26,21 +24,21 @@ DOWNGRADING: Final = frozenset({"downgrade", "bidirectional"})
 
 
 def check_upgrade(group: ClassicGroup, policy: str, max_size: int) -> None:
-    """Raise `GroupIdNotFound`, as for no group at all, where a classic group cannot become a consumer group."""
+    """Raise `GroupIdNotFound`, as Kafka does, if a classic group cannot be upgraded."""
     if policy not in UPGRADING:
         raise GroupIdNotFound(
-            f"group {group.group_id} is a classic group, and group.consumer.migration.policy keeps it"
+            f"group {group.group_id} is a classic group, and group.consumer.migration.policy forbids upgrading it"
         )
     if not group.uses_consumer_protocol:
         raise GroupIdNotFound(f"group {group.group_id} is a classic group of type {group.protocol_type!r}")
     if len(group.members) > max_size:
-        raise GroupIdNotFound(f"group {group.group_id} has more members than group.consumer.max.size lets in")
+        raise GroupIdNotFound(f"group {group.group_id} has more members than group.consumer.max.size allows")
 
 
 def upgrade_records(group: ClassicGroup, topics: GroupTopics) -> list[CoordinatorRecord]:
-    """Return what makes a consumer group of a classic one, in the epoch of its generation.
+    """Return the records that upgrade a classic group; its generation becomes the epoch.
 
-    Raises `GroupIdNotFound` where a member's subscription or assignment cannot be read.
+    Raises `GroupIdNotFound` if a subscription or assignment is unreadable.
     """
     upgraded = ConsumerGroup(group.group_id, group_epoch=group.generation_id, assignment_epoch=group.generation_id)
     for member in group.members.values():
@@ -71,12 +69,12 @@ def _upgrade_member(group: ClassicGroup, member: MemberOfClassicGroup, topics: G
 
 
 def is_downgrade_due(group: ConsumerGroup, policy: str, max_size: int) -> bool:
-    """Say whether a consumer group that its members do not need any more may and can become a classic group."""
+    """Return whether a consumer group should be downgraded."""
     return policy in DOWNGRADING and group.has_only_classic_members() and len(group.members) <= max_size
 
 
 def downgrade_records(group: ConsumerGroup, topics: GroupTopics, now_ms: int) -> list[CoordinatorRecord]:
-    """Return what makes a classic group, in the generation of the group's epoch, of a consumer group."""
+    """Return the records that downgrade a consumer group; its epoch becomes the generation."""
     downgraded = ClassicGroup(
         group.group_id,
         state=ClassicState.STABLE,

@@ -1,11 +1,7 @@
-"""Reconciliation (KIP-848): the next step of a member from the partitions that it has to those that it shall have.
+"""Reconciliation (KIP-848): a member's next step from its current assignment to its target.
 
-Decides only. A member first gives up what is not its any more and says so by what it reports to own; only then does it
-go on to the epoch of the target, and gets what nobody else has. So no partition ever has two owners:
-
-    STABLE ──a new target──▶ UNREVOKED_PARTITIONS ──it owns them no more──▶ STABLE, in the target's epoch
-       │                                                                   ▲
-       └──nothing to give up──▶ UNRELEASED_PARTITIONS ──others gave up─────┘
+A member first revokes partitions and acknowledges that (UNREVOKED_PARTITIONS). It then moves to the target's epoch and
+receives partitions as other members release them (UNRELEASED_PARTITIONS), so no partition ever has two owners.
 """
 
 from __future__ import annotations
@@ -22,53 +18,53 @@ from ottla.model import TopicId
 
 
 class Target(NamedTuple):
-    """What a member shall have, and since which epoch of the group."""
+    """A member's target assignment and its epoch."""
 
     epoch: int
     partitions: Assignment
 
 
-class Surroundings(NamedTuple):
-    """What else decides about the next step."""
+class ReconcileContext(NamedTuple):
+    """The other inputs of a reconciliation step."""
 
     owned: AbstractSet[TopicIdPartition] | None
-    """What the member reports to own; None when it did not say."""
+    """The partitions that the member reports as owned, or None if omitted."""
     is_held: Callable[[TopicIdPartition], bool]
     """Whether any member has a partition, this one included."""
     wanted: AbstractSet[TopicId]
-    """The topics that the member wants now. Its target may be from before it changed its mind."""
-    has_changed_its_mind: bool = False
-    """True where the member has just said that it wants other topics."""
+    """The currently subscribed topics; the target may predate the subscription."""
+    has_new_subscription: bool = False
+    """Whether this heartbeat changed the subscription."""
 
 
-def reconcile(member: ConsumerMember, target: Target, around: Surroundings) -> ConsumerMember:
-    """Return the member after its next step, or as it is when none can be taken. Raises `FencedMemberEpoch`."""
+def reconcile(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
+    """Return the member after its next step, unchanged if none is possible. Raises `FencedMemberEpoch`."""
     match member.state:
         case MemberState.STABLE:
             if member.member_epoch != target.epoch:
-                return _step(member, target, around)
-            return _give_up_unwanted(member, around) if around.has_changed_its_mind else member
+                return _step(member, target, context)
+            return _revoke_unsubscribed(member, context) if context.has_new_subscription else member
         case MemberState.UNREVOKED_PARTITIONS:
-            if around.has_changed_its_mind:
-                member = _give_up_unwanted(member, around)
-            if _owns_any(member.pending_revocation, around):
+            if context.has_new_subscription:
+                member = _revoke_unsubscribed(member, context)
+            if _owns_any(member.pending_revocation, context):
                 return member
-            return _step(member, target, around)  # the target may have moved on meanwhile
+            return _step(member, target, context)  # the target may have moved on meanwhile
         case MemberState.UNRELEASED_PARTITIONS:
-            return _step(member, target, around)
+            return _step(member, target, context)
         case MemberState.UNKNOWN:
-            return _leave_unknown_state(member, target, around)
+            return _leave_unknown_state(member, target, context)
 
 
-def _step(member: ConsumerMember, target: Target, around: Surroundings) -> ConsumerMember:
-    wanted = frozenset(partition for partition in target.partitions if partition.topic_id in around.wanted)
+def _step(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
+    wanted = frozenset(partition for partition in target.partitions if partition.topic_id in context.wanted)
     kept = {partition: since for partition, since in member.assigned.items() if partition in wanted}
     surplus = {partition: since for partition, since in member.assigned.items() if partition not in wanted}
-    if surplus and _owns_any(surplus, around):
+    if surplus and _owns_any(surplus, context):
         return _at(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, kept, surplus)
     released = {*surplus, *member.pending_revocation}
     missing = wanted - kept.keys()
-    free = {partition for partition in missing if partition in released or not around.is_held(partition)}
+    free = {partition for partition in missing if partition in released or not context.is_held(partition)}
     state = MemberState.STABLE if len(free) == len(missing) else MemberState.UNRELEASED_PARTITIONS
     return _at(member, target.epoch, state, {**kept, **dict.fromkeys(free, target.epoch)}, {})
 
@@ -82,18 +78,18 @@ def _at(
     return member if following == member else replace(following, previous_member_epoch=member.member_epoch)
 
 
-def _owns_any(partitions: Epochs, around: Surroundings) -> bool:
-    """Say whether the member still owns one of these; one that did not say what it owns may."""
-    return around.owned is None or not around.owned.isdisjoint(partitions.keys())
+def _owns_any(partitions: Epochs, context: ReconcileContext) -> bool:
+    """Return whether the member may still own any of these partitions."""
+    return context.owned is None or not context.owned.isdisjoint(partitions.keys())
 
 
-def _give_up_unwanted(member: ConsumerMember, around: Surroundings) -> ConsumerMember:
-    """Take away partitions of topics that the member has just ceased to want, before there is a new target."""
-    kept = {partition: since for partition, since in member.assigned.items() if partition.topic_id in around.wanted}
+def _revoke_unsubscribed(member: ConsumerMember, context: ReconcileContext) -> ConsumerMember:
+    """Revoke partitions of unsubscribed topics without waiting for a new target."""
+    kept = {partition: since for partition, since in member.assigned.items() if partition.topic_id in context.wanted}
     if len(kept) == len(member.assigned):
         return member
     unwanted = {partition: since for partition, since in member.assigned.items() if partition not in kept}
-    if not _owns_any(unwanted, around):
+    if not _owns_any(unwanted, context):
         return replace(member, assigned=kept)
     return _at(
         member,
@@ -104,9 +100,9 @@ def _give_up_unwanted(member: ConsumerMember, around: Surroundings) -> ConsumerM
     )
 
 
-def _leave_unknown_state(member: ConsumerMember, target: Target, around: Surroundings) -> ConsumerMember:
-    """Go on from a state of a newer Kafka where nothing can be owned twice; else the member has to start anew."""
-    owns_more = around.owned is not None and not around.owned <= member.assigned.keys()
+def _leave_unknown_state(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
+    """Recover from a newer Kafka's state if no partition can have two owners; otherwise fence the member."""
+    owns_more = context.owned is not None and not context.owned <= member.assigned.keys()
     if member.pending_revocation or owns_more:
         raise FencedMemberEpoch("the member is in a state that this broker does not know; it must join again")
-    return _step(member, target, around)
+    return _step(member, target, context)

@@ -1,4 +1,4 @@
-"""What members of consumer groups say in a heartbeat, and what they are told. Values only, known to no version."""
+"""Version-independent ConsumerGroupHeartbeat requests and results."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from ottla.errors import InvalidRequest, KafkaError, UnsupportedAssignor
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Heartbeat:
-    """One ConsumerGroupHeartbeat. None means: as before."""
+    """A heartbeat. None means unchanged."""
 
     group_id: str
     member_id: str
     member_epoch: int
-    """0 to join, -1 to leave, -2 to leave for now, else the epoch that the member knows to be in."""
+    """0 to join, -1 to leave, -2 to leave temporarily, otherwise the member's current epoch."""
     instance_id: str | None
     rack_id: str | None
     client_id: str
@@ -29,9 +29,9 @@ class Heartbeat:
     subscribed_pattern: str | None
     server_assignor: str | None
     owned: AbstractSet[TopicIdPartition] | None
-    """The partitions that the member reads now."""
+    """The partitions that the member currently owns."""
     brings_own_id: bool = True
-    """False for members from before they made their own ids (version 0); they may join without one."""
+    """False in version 0, where the broker generates the member id."""
 
     @property
     def is_leaving(self) -> bool:
@@ -39,14 +39,14 @@ class Heartbeat:
 
     @property
     def is_complete(self) -> bool:
-        """True when it says everything, as it does after anything went wrong: the answer then has everything too."""
+        """Whether this is a full heartbeat, as sent after an error; it gets a full response."""
         has_topics = self.subscribed_topics is not None or self.subscribed_pattern is not None
         return self.rebalance_timeout_ms is not None and has_topics and self.owned is not None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeartbeatOutcome:
-    """Where a member stands now. `assigned` None: nothing new."""
+    """A member's state. `assigned` is None if unchanged."""
 
     member_id: str
     member_epoch: int
@@ -58,7 +58,7 @@ HeartbeatReply = Callable[[HeartbeatOutcome | KafkaError], None]
 
 
 def check_heartbeat(beat: Heartbeat, assignors: Sequence[str]) -> None:
-    """Raise `InvalidRequest` or `UnsupportedAssignor` for what can be refused without a look at the group."""
+    """Validate a heartbeat without its group. Raises `InvalidRequest` or `UnsupportedAssignor`."""
     if not beat.member_id and (beat.brings_own_id or beat.member_epoch != JOIN_EPOCH):
         raise InvalidRequest("the member id is empty")
     _check_not_blank("group id", beat.group_id)
@@ -67,20 +67,20 @@ def check_heartbeat(beat: Heartbeat, assignors: Sequence[str]) -> None:
     if beat.member_epoch == JOIN_EPOCH:
         _check_join(beat)
     elif beat.member_epoch == STATIC_LEAVE_EPOCH and beat.instance_id is None:
-        raise InvalidRequest("only a member with an instance id leaves for a while")
+        raise InvalidRequest("leaving with member epoch -2 requires an instance id")
     elif beat.member_epoch < STATIC_LEAVE_EPOCH:
-        raise InvalidRequest(f"there is no member epoch {beat.member_epoch}")
+        raise InvalidRequest(f"invalid member epoch {beat.member_epoch}")
     if beat.server_assignor is not None and beat.server_assignor not in assignors:
-        raise UnsupportedAssignor(f"the assignors here are {', '.join(assignors)}, not {beat.server_assignor!r}")
+        raise UnsupportedAssignor(f"supported assignors are {', '.join(assignors)}, not {beat.server_assignor!r}")
 
 
 def _check_join(beat: Heartbeat) -> None:
     if beat.rebalance_timeout_ms is None:
-        raise InvalidRequest("who joins says its rebalance timeout")
+        raise InvalidRequest("a joining member must send its rebalance timeout")
     if beat.owned is None or beat.owned:
-        raise InvalidRequest("who joins owns no partitions, and says so")
+        raise InvalidRequest("a joining member must send an empty list of owned partitions")
     if beat.subscribed_topics is None and beat.subscribed_pattern is None:
-        raise InvalidRequest("who joins says which topics it wants")
+        raise InvalidRequest("a joining member must subscribe to topics or a pattern")
 
 
 def _check_not_blank(what: str, value: str | None) -> None:

@@ -1,12 +1,8 @@
-"""`ConsumerProtocol`: serves the consumer groups of one shard. Heartbeats, members that leave, and time.
+"""`ConsumerProtocol`: commits the decisions of `heartbeat` for one shard and runs the timers.
 
-Has `consumer_decisions` decide, commits the records, keeps the timers, and answers once what it says is durable:
-
-* a *session* ends a member that is silent; every heartbeat moves it;
-* a *revocation* ends a member that does not give up partitions within its rebalance timeout;
-* patterns are matched against all topics apart from heartbeats, at most every ten seconds for a group.
-
-Members of classic groups become members here when somebody joins by the new protocol (`migration`), and back.
+* The session timeout removes a member that stops heartbeating.
+* The rebalance timeout removes a member that does not revoke partitions.
+* Patterns are matched outside heartbeats, at most every ten seconds per group.
 """
 
 from __future__ import annotations
@@ -22,7 +18,7 @@ from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
 from ottla.broker.groups.consumer.group import GROUP_KEYS, NEVER, ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import (
-    Circumstances,
+    HeartbeatContext,
     Draft,
     decide_after_removal,
     decide_heartbeat,
@@ -44,13 +40,13 @@ from ottla.protocol.internal.group_records import ConsumerGroupMemberMetadataKey
 
 _log = logging.getLogger(__name__)
 
-PATTERNS_REST_MS: Final = 10_000
+MIN_MATCH_INTERVAL_MS: Final = 10_000
 """Patterns of a group are not matched more often than this."""
 
 
 @dataclass(slots=True)
 class MemberTimers:
-    """What ends a member unless it speaks in time."""
+    """A member's deadlines by name; each removes the member when it expires."""
 
     deadlines: dict[str, Deadline] = field(default_factory=dict)
 
@@ -77,7 +73,7 @@ class ConsumerProtocol:
         topics: GroupTopics,
         classic: ClassicProtocol,
     ) -> None:
-        """`classic` takes over groups whose last member of the new protocol has gone."""
+        """`classic` takes over downgraded groups."""
         self._shard = shard
         self._services = services
         self._classic = classic
@@ -97,7 +93,7 @@ class ConsumerProtocol:
         return group if isinstance(group, ConsumerGroup) else None
 
     def get(self, group_id: str) -> ConsumerGroup:
-        """Raises `GroupIdNotFound`, also where the group is one of another kind; Kafka's tools show its words."""
+        """Return a consumer group. Raises `GroupIdNotFound` with Kafka's message, which its tools display."""
         group = self._shard.groups.get(group_id)
         if group is None:
             raise GroupIdNotFound(f"Group {group_id} not found.")
@@ -105,8 +101,8 @@ class ConsumerProtocol:
             raise GroupIdNotFound(f"Group {group_id} is not a consumer group.")
         return group
 
-    def circumstances(self, group_id: str) -> Circumstances:
-        return Circumstances(
+    def heartbeat_context(self, group_id: str) -> HeartbeatContext:
+        return HeartbeatContext(
             self.topics,
             self.settings.assignors,
             self.settings.integer(group_id, "consumer.assignment.interval.ms"),
@@ -115,12 +111,12 @@ class ConsumerProtocol:
         )
 
     def commit(self, draft: Draft) -> None:
-        """Make what was decided so. Raises `KafkaStorageError`, and then nothing has changed."""
+        """Commit a draft. Raises `KafkaStorageError`, leaving the state unchanged."""
         group_id = draft.group.group_id
         replaced = self._shard.groups.get(group_id)
         if isinstance(replaced, ClassicGroup) and draft.records:
             for member in list(replaced.members.values()):
-                member.dismiss(RebalanceInProgress(), tell_id=True)
+                member.dismiss(RebalanceInProgress(), include_id=True)
         self._shard.commit(draft.records)
         group = self.find(group_id)
         if group is not None:
@@ -129,34 +125,34 @@ class ConsumerProtocol:
     # -- heartbeats -----------------------------------------------------------------------------------------------
 
     def heartbeat(self, beat: Heartbeat, reply: HeartbeatReply) -> None:
-        """A member joins, goes on or leaves (checked by `check_heartbeat`); the answer comes when that is durable."""
+        """Handle a validated heartbeat; `reply` is called once the result is durable."""
         try:
-            outcome = self._leave(beat) if beat.is_leaving else self._join_or_go_on(beat)
+            outcome = self._leave(beat) if beat.is_leaving else self._join_or_reconcile(beat)
         except KafkaError as error:
             reply(coordinator_error(error) or error)
             return
         self._shard.when_durable(lambda error: reply(outcome if error is None else error))
 
-    def _join_or_go_on(self, beat: Heartbeat) -> HeartbeatOutcome:
+    def _join_or_reconcile(self, beat: Heartbeat) -> HeartbeatOutcome:
         if not beat.member_id:
             beat = replace(beat, member_id=format_uuid(UUID(self._services.new_uuid()).bytes))
         draft = self._draft_for(beat)
-        before, member = decide_heartbeat(draft, beat, self.circumstances(beat.group_id))
+        before, member = decide_heartbeat(draft, beat, self.heartbeat_context(beat.group_id))
         self.commit(draft)
         self.start_session(beat.group_id, member)
         self.watch_revocation(beat.group_id, before, member)
         self._maybe_match_patterns(self.get(beat.group_id))
         has_changed = before.assigned.keys() != member.assigned.keys()
-        is_told = beat.member_epoch == JOIN_EPOCH or beat.is_complete or has_changed
+        sends_assignment = beat.member_epoch == JOIN_EPOCH or beat.is_complete or has_changed
         return HeartbeatOutcome(
             member_id=member.member_id,
             member_epoch=member.member_epoch,
             heartbeat_interval_ms=self.settings.integer(beat.group_id, "consumer.heartbeat.interval.ms"),
-            assigned=member.assigned.keys() if is_told else None,
+            assigned=member.assigned.keys() if sends_assignment else None,
         )
 
     def _draft_for(self, beat: Heartbeat) -> Draft:
-        """Return the group to speak to: as it is, new, or made of a classic one. Nothing is written yet."""
+        """Return a draft of the existing, new or upgraded group."""
         found = self._shard.groups.get(beat.group_id)
         if isinstance(found, ConsumerGroup):
             return Draft(found)
@@ -167,7 +163,7 @@ class ConsumerProtocol:
                 return Draft(ConsumerGroup(beat.group_id), found.tombstones())
             check_upgrade(found, self.settings.migration_policy, self.settings.max_size)
             records = upgrade_records(found, self.topics)
-            return Draft(_made_of(beat.group_id, records), records)
+            return Draft(_group_from_records(beat.group_id, records), records)
         raise GroupIdNotFound(f"there is no consumer group {beat.group_id}")
 
     # -- leaving --------------------------------------------------------------------------------------------------
@@ -185,7 +181,7 @@ class ConsumerProtocol:
         return HeartbeatOutcome(member_id=beat.member_id, member_epoch=beat.member_epoch)
 
     def remove(self, group: ConsumerGroup, member_ids: Iterable[str]) -> None:
-        """Take members out. A group that only classic members are left in becomes a classic group and rebalances."""
+        """Remove members, and downgrade the group if only classic members remain."""
         draft = Draft(group)
         remove_members(draft, member_ids)
         classic = self.maybe_downgrade(draft)
@@ -193,10 +189,10 @@ class ConsumerProtocol:
             decide_after_removal(draft, self.topics)
             self.commit(draft)
         elif classic.can_rebalance():
-            self._classic.prepare_rebalance(classic, "the last member of the new protocol has gone")
+            self._classic.prepare_rebalance(classic, "the last consumer protocol member left")
 
     def maybe_downgrade(self, draft: Draft) -> ClassicGroup | None:
-        """Commit a draft as a classic group of the same epoch where all its members speak that protocol."""
+        """Commit a draft as a classic group if all its members use that protocol."""
         group = draft.group
         if not is_downgrade_due(group, self.settings.migration_policy, self.settings.max_classic_size):
             return None
@@ -212,7 +208,7 @@ class ConsumerProtocol:
         return self._timers.setdefault((group_id, member_id), MemberTimers())
 
     def start_session(self, group_id: str, member: ConsumerMember) -> None:
-        """The member was heard of."""
+        """Start or extend a member's session."""
         milliseconds = (
             self.settings.integer(group_id, "consumer.session.timeout.ms")
             if member.classic is None
@@ -221,14 +217,14 @@ class ConsumerProtocol:
         self.set_deadline(group_id, member.member_id, "session", milliseconds)
 
     def watch_revocation(self, group_id: str, before: ConsumerMember, member: ConsumerMember) -> None:
-        """Give a member its rebalance timeout to give partitions up, from when it was told to."""
+        """Start the rebalance timeout when a member is asked to revoke partitions."""
         if member.state is not MemberState.UNREVOKED_PARTITIONS:
             self.timers_of(group_id, member.member_id).cancel("revocation")
         elif member != before and member.classic is None:
             self.set_deadline(group_id, member.member_id, "revocation", member.rebalance_timeout_ms)
 
     def set_deadline(self, group_id: str, member_id: str, name: str, milliseconds: int) -> None:
-        """Remove the member so long from now, unless this is set anew or cancelled before."""
+        """Remove the member after `milliseconds`, unless the deadline is reset or cancelled."""
         deadlines = self.timers_of(group_id, member_id).deadlines
         deadline = deadlines.get(name)
         if deadline is None:
@@ -240,11 +236,11 @@ class ConsumerProtocol:
         group = self.find(group_id)
         if group is None or member_id not in group.members:
             return
-        _log.info("a member is gone", extra={"group": group_id, "member": member_id, "over": name})
+        _log.info("removing timed-out member", extra={"group": group_id, "member": member_id, "timeout": name})
         try:
             self.remove(group, [member_id])
         except KafkaError as error:
-            _log.warning("a member cannot be removed", extra={"group": group_id, "member": member_id, "error": error})
+            _log.warning("failed to remove a member", extra={"group": group_id, "member": member_id, "error": error})
 
     def _start_sessions(self) -> None:
         """Give every member that was loaded a new session."""
@@ -259,7 +255,7 @@ class ConsumerProtocol:
     # -- patterns -------------------------------------------------------------------------------------------------
 
     def _maybe_match_patterns(self, group: ConsumerGroup) -> None:
-        """Have patterns matched soon where one was not yet, topics are new, or it was long ago."""
+        """Schedule matching if a pattern is new, topics were created or the refresh interval has passed."""
         patterns = group.subscribed_patterns()
         if not patterns or group.group_id in self._matching:
             return
@@ -268,7 +264,7 @@ class ConsumerProtocol:
         elapsed_ms = self._services.clock.wall_ms() - last_ms
         has_new_topics = self._matched_versions.get(group.group_id, -1) < self.topics.new_topics_version
         is_old = elapsed_ms >= self._services.integer("group.consumer.regex.refresh.interval.ms")
-        if elapsed_ms > PATTERNS_REST_MS and (len(known) < len(patterns) or has_new_topics or is_old):
+        if elapsed_ms > MIN_MATCH_INTERVAL_MS and (len(known) < len(patterns) or has_new_topics or is_old):
             self._matching.add(group.group_id)
             now = self._services.clock.monotonic()
             self._services.timers.call_at(now, partial(self._match_patterns, group.group_id))
@@ -284,7 +280,7 @@ class ConsumerProtocol:
             decide_patterns(draft, self.topics, self.topics.version, self._services.clock.wall_ms())
             self.commit(draft)
         except KafkaError as error:
-            _log.warning("what patterns match cannot be stored", extra={"group": group_id, "error": error})
+            _log.warning("failed to resolve subscription patterns", extra={"group": group_id, "error": error})
 
     # -- replay ---------------------------------------------------------------------------------------------------
 
@@ -308,7 +304,7 @@ class ConsumerProtocol:
             timers.cancel_all()
 
 
-def _made_of(group_id: str, records: Iterable[CoordinatorRecord]) -> ConsumerGroup:
+def _group_from_records(group_id: str, records: Iterable[CoordinatorRecord]) -> ConsumerGroup:
     group = ConsumerGroup(group_id)
     for record in records:
         group.replay(record)

@@ -1,7 +1,4 @@
-"""Subscriptions by pattern (KIP-848): RE2 syntax, matched on this side against whole topic names.
-
-RE2 matches in time linear in a name's length, whatever a client sends; that is why it is RE2 and not `re`.
-"""
+"""Pattern subscriptions (KIP-848), matched by the broker against whole topic names."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ VALUE_VERSION = 0
 
 
 class MatchedTopics(NamedTuple):
-    """What a pattern matched, when, and in which version of the metadata."""
+    """The topics that a pattern matched, with the metadata version and time."""
 
     topics: frozenset[str]
     version: int
@@ -38,7 +35,7 @@ def pattern_key(group_id: str, pattern: str) -> ConsumerGroupRegularExpressionKe
 
 
 def check_pattern(pattern: str) -> None:
-    """Raise `InvalidRegularExpression` for what RE2 does not understand, such as a look-ahead."""
+    """Raise `InvalidRegularExpression` if the pattern is not valid RE2 or is too large."""
     match_topics(pattern, ())
 
 
