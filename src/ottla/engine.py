@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol, TypeAlias, final
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError
-from ottla.model import NO_PRODUCER_ID, AppendOrigin, TopicId, TopicPartition
+from ottla.model import NO_PRODUCER_ID, AppendOrigin, ProducerIdentity, TopicId, TopicPartition, TxnMarker
 from ottla.records.validation import ValidatedBatch
 
 
@@ -288,6 +288,15 @@ class RecordLog(Protocol):
             KafkaStorageError: The write failed; no batch was appended.
         """
 
+    def append_marker(self, partition: TopicPartition, marker: TxnMarker, leader_epoch: int) -> Ticket:
+        """Append a commit or abort marker.
+
+        Raises:
+            InvalidProducerEpoch: The marker belongs to an earlier transaction of the producer.
+            TransactionCoordinatorFenced: A later coordinator has written a marker for the producer.
+            KafkaStorageError: The write failed.
+        """
+
     def read(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> ReadResult:
         """Read from the batch that contains `offset`. The result is empty at or above `limit.up_to_offset`.
 
@@ -316,6 +325,9 @@ class RecordLog(Protocol):
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         """Return the state of the partition's active producers."""
+
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+        """Return one producer's state, including appends that are not durable yet."""
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
         """Call `callback` on the event loop after a high watermark, last stable offset or log start offset changes.
@@ -383,6 +395,18 @@ class StateStore(Protocol):
         """Store the complete state as of the log end, so that earlier records can be deleted."""
 
 
+class CoordinatorStore(StateStore, Protocol):
+    """The state store of coordinators, whose partitions can take part in transactions."""
+
+    def append_transactional(
+        self, shard: Shard, records: Sequence[StateRecord], epoch: int, producer: ProducerIdentity
+    ) -> Ticket:
+        """Like `append`, within the producer's transaction. Also raises `InvalidProducerEpoch`."""
+
+    def append_marker(self, shard: Shard, marker: TxnMarker, epoch: int) -> Ticket:
+        """Append a commit or abort marker. Raises as `RecordLog.append_marker`."""
+
+
 class BrokerEndpoint(NamedTuple):
     """A broker as Metadata shows it."""
 
@@ -393,16 +417,13 @@ class BrokerEndpoint(NamedTuple):
 
 
 class Membership(Protocol):
-    """Locates brokers, partition leaders and coordinators."""
+    """Locates brokers and partition leaders. A coordinator is the leader of its internal topic's partition."""
 
     @property
     def node_id(self) -> int: ...
 
     def leader_for(self, partition: TopicPartition) -> int:
         """Node id of the partition's leader, -1 when there is none."""
-
-    def owner(self, key: str) -> int:
-        """Node id of the coordinator for a group or transactional id."""
 
     def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]: ...
 

@@ -42,6 +42,26 @@ class TopicPartition(NamedTuple):
         return f"{self.topic}-{self.partition}"
 
 
+class ProducerIdentity(NamedTuple):
+    """A producer id and its epoch."""
+
+    producer_id: int
+    epoch: int
+
+
+EPOCH_BUMP_VERSION: Final = 2
+"""From this transaction version, every commit and abort bumps the producer's epoch (KIP-890)."""
+
+
+class TxnMarker(NamedTuple):
+    """The outcome of a transaction, as its coordinator sends it to each of its partitions."""
+
+    producer: ProducerIdentity
+    is_commit: bool
+    coordinator_epoch: int
+    transaction_version: int
+
+
 class IsolationLevel(IntEnum):
     """How far a consumer reads: to the high watermark, or to the last stable offset (KIP-98)."""
 

@@ -12,6 +12,7 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.readiness import readiness_problems
@@ -112,7 +113,7 @@ class Server:
         await self._bind(self._broker)
         await self._engine.activate(self._advertise())
         self._broker.load_topics()
-        self._broker.load_groups()
+        self._broker.load_coordinators()
         self._engine.start_background_tasks()
 
     def _new_broker(self, parts: EngineParts) -> Broker:
@@ -122,6 +123,7 @@ class Server:
             state=parts.state,
             metadata=parts.metadata,
             membership=parts.membership,
+            create_peers=lambda broker: LocalPeers(broker, self._offload.call_soon),
             timers=self.timers,
             clock=self.clock,
             is_read_only=self._is_read_only,
@@ -168,6 +170,8 @@ class Server:
         for listener in self.listeners:
             listener.stop_accepting()
         await asyncio.gather(*(listener.drain(drain_seconds) for listener in self.listeners))
+        if self._broker is not None:
+            self._broker.close_coordinators()
         await self._engine.close()
         if self._broker is not None:
             self._broker.time_slices.close()

@@ -23,12 +23,14 @@ class BusyClock(ManualClock):
         return super().monotonic()
 
 
-def finish(steps: Generator[None, None, T]) -> tuple[T, int]:
+def finish(steps: Generator[None, None, T], on_wait=None) -> tuple[T, int]:
     """Do steps to their end; returns what came of them, and how often they could have been put off."""
     yields = 0
     while True:
         try:
-            next(steps)
+            if next(steps) is not None:
+                assert on_wait is not None, "the steps wait, and nothing ends the wait"
+                on_wait()
         except StopIteration as end:
             result: T = end.value
             return result, yields

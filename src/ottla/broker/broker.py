@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchSessions
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
@@ -20,28 +20,40 @@ from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, check_not_internal
 from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.read_only import refuse_change
+from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
+from ottla.broker.runtime.waiting import wait_for
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
+    CoordinatorStore,
     EpochEndOffset,
     LogDirectories,
     Membership,
     RecordLog,
     Shard,
-    StateStore,
     Ticket,
     TimestampOffset,
 )
 from ottla.errors import (
     InconsistentTopicId,
+    KafkaError,
     KafkaStorageError,
+    NotLeaderOrFollower,
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.model import OFFSETS_TOPIC, ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
+from ottla.model import (
+    OFFSETS_TOPIC,
+    TRANSACTION_TOPIC,
+    ZERO_TOPIC_ID,
+    IsolationLevel,
+    TopicId,
+    TopicPartition,
+    TxnMarker,
+)
 from ottla.random_ids import random_below, random_uuid
 
 if TYPE_CHECKING:
@@ -49,8 +61,13 @@ if TYPE_CHECKING:
     from ottla.broker.admin.telemetry import Telemetry
     from ottla.broker.groups.coordinator import GroupCoordinator
     from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+    from ottla.broker.runtime.shards import ShardServices, ShardSet
+    from ottla.broker.transactions.coordinator import TransactionCoordinator
+    from ottla.broker.transactions.participant import Participant
 
 _log = logging.getLogger(__name__)
+
+COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC)
 
 
 class Topic:
@@ -79,11 +96,12 @@ class Broker:
         *,
         log: RecordLog,
         directories: LogDirectories,
-        state: StateStore,
+        state: CoordinatorStore,
         metadata: MetadataController,
         membership: Membership,
         timers: Timers,
         clock: Clock,
+        create_peers: Callable[[Broker], Peers],
         is_read_only: bool = False,
     ) -> None:
         """With `is_read_only`, every change to stored data is rejected with `PolicyViolation`."""
@@ -104,7 +122,10 @@ class Broker:
         self._telemetry: Telemetry | None = None
         self._log = log
         self._directories = directories
+        self._transactions: TransactionCoordinator | None = None
+        self._participant: Participant | None = None
         self._state = state
+        self._is_closed = False
         self._fetch_max_bytes = self.config.fetch_max_bytes
         self.acknowledges_at_once = not self.config.flushes_before_ack
         """True if acks=all does not wait for a flush (ottla.flush.policy=os)."""
@@ -115,6 +136,7 @@ class Broker:
         log.on_advance(self._on_advance)
         directories.on_moved(self._note_moved)
         metadata.listen(self)
+        self.peers = create_peers(self)
 
     # -- components created on first use, to keep their imports out of startup --
 
@@ -128,13 +150,44 @@ class Broker:
             from ottla.broker.groups.coordinator import GroupCoordinator
 
             self._groups = GroupCoordinator(
-                store=self._state,
-                services=GroupServices(self.timers, self.clock, self.metadata.settings, new_uuid=lambda: str(uuid4())),
+                runtime=self._shard_services(),
+                services=GroupServices(self.clock, self.metadata.settings, new_uuid=lambda: str(uuid4())),
                 metadata=self.metadata.view,
-                lead=self._lead,
                 is_read_only=self._is_read_only,
             )
         return self._groups
+
+    @property
+    def transactions(self) -> TransactionCoordinator:
+        """The transaction coordinator."""
+        if self._transactions is None:
+            from ottla.broker.transactions.coordinator import TransactionCoordinator
+            from ottla.broker.transactions.shard import TransactionServices
+
+            services = TransactionServices(
+                self.clock,
+                self.metadata.settings,
+                self.image,
+                self.peers,
+                self.allocate_producer_id,
+                self._is_read_only,
+            )
+            self._transactions = TransactionCoordinator(self._shard_services(), services)
+        return self._transactions
+
+    @property
+    def participant(self) -> Participant:
+        """The partition leader's side of transactions."""
+        if self._participant is None:
+            from ottla.broker.transactions.participant import Participant
+
+            self._participant = Participant(self, self.peers)
+        return self._participant
+
+    def _shard_services(self) -> ShardServices:
+        from ottla.broker.runtime.shards import ShardServices
+
+        return ShardServices(self._state, self.timers, self.clock, self.time_slices, self._prepare_shard_append)
 
     @property
     def administration(self) -> Administration:
@@ -238,12 +291,6 @@ class Broker:
             if not stray.topic.startswith("__cluster_metadata"):
                 _log.warning("ignoring a log that belongs to no topic", extra={"partition": str(stray)})
 
-    def load_groups(self) -> None:
-        """Replay the stored groups and offsets."""
-        topic = self._topics.get(OFFSETS_TOPIC)
-        if topic is not None:
-            self.groups.open(len(topic.partitions))
-
     def on_topics_changed(
         self, created: Sequence[TopicImage], deleted: Sequence[TopicImage], reconfigured: Sequence[TopicImage]
     ) -> None:
@@ -254,7 +301,7 @@ class Broker:
             self._add_topic(image)
         if self._groups is not None and (created or deleted):
             self._groups.on_topics_changed(are_new=bool(created))
-        self._notify_groups([image.name for image in deleted])
+        self._notify_coordinators([image.name for image in deleted])
         for image in reconfigured:
             topic = self._topics.get(image.name)
             if topic is not None:
@@ -308,24 +355,52 @@ class Broker:
         except KafkaStorageError:  # the log has moved even if the metadata does not say so
             _log.exception("failed to record a log's new directory", extra={"partition": str(partition)})
 
-    def create_offsets_topic(self) -> Ticket | None:
-        """Create `__consumer_offsets` and return the ticket of its creation, or None if it exists."""
-        if OFFSETS_TOPIC in self._topics:
-            return None
-        return self.metadata.create_internal_topic(OFFSETS_TOPIC).ticket
-
-    def _notify_groups(self, deleted: Sequence[str]) -> None:
-        if self._groups is not None:
-            if OFFSETS_TOPIC in deleted:
-                self._groups.close()
-            elif deleted:
-                self._groups.forget_topics(deleted)
-        self.load_groups()
-
     def check_writable(self) -> None:
         """Raise `PolicyViolation` if the broker is read-only."""
         if self._is_read_only:
             raise refuse_change()
+
+    # -- coordinators ---------------------------------------------------------------------------------------------
+
+    def shards_of(self, topic: str) -> ShardSet[Any]:
+        """Return the coordinator shards of one of `COORDINATOR_TOPICS`."""
+        if topic == OFFSETS_TOPIC:
+            return self.groups.shards
+        return self.transactions.shards
+
+    def create_coordinator_topic(self, name: str) -> Ticket | None:
+        """Create one of `COORDINATOR_TOPICS` and return the ticket of its creation, or None if it exists."""
+        if name in self._topics:
+            return None
+        return self.metadata.create_internal_topic(name).ticket
+
+    def load_coordinators(self) -> None:
+        """Load the shards of every coordinator topic that exists and is not loaded yet."""
+        for name in COORDINATOR_TOPICS:
+            topic = self._topics.get(name)
+            if topic is not None and not self._is_closed:
+                self.shards_of(name).load_all([partition.leader_epoch for partition in topic.partitions])
+
+    def _notify_coordinators(self, deleted: Sequence[str]) -> None:
+        for name in COORDINATOR_TOPICS:
+            if name in deleted:
+                self.shards_of(name).close()
+        if self._groups is not None and deleted:
+            self._groups.forget_topics(deleted)
+        self.load_coordinators()
+
+    def close_coordinators(self) -> None:
+        """Unload all shards, so that nothing is appended in the background while the logs close."""
+        self._is_closed = True
+        for name in COORDINATOR_TOPICS:
+            if name in self._topics:
+                self.shards_of(name).close()
+
+    def allocate_producer_id(self) -> Steps[int]:
+        """Return an unused producer id once its block is durable. Raises `KafkaStorageError`."""
+        committed = self.metadata.next_producer_id()
+        yield from wait_for(committed.ticket)
+        return committed.answer
 
     # -- records --------------------------------------------------------------------------------------------------
 
@@ -358,12 +433,29 @@ class Broker:
         self.metadata.write_leader_epoch(topic_id, topic_partition.partition)
         partition.is_epoch_written = True
 
-    def _lead(self, shard: Shard) -> int:
-        """Return the leader epoch of a state shard's partition, persisting it first if necessary."""
+    def append_marker(self, partition: Partition, marker: TxnMarker, done: Callable[[KafkaError | None], None]) -> None:
+        """Append a marker and call `done` when it is durable or lost. Raises if it is not appended.
+
+        Use `participant.write_markers`, which also invalidates verification guards.
+        """
+        if self._is_closed:
+            raise NotLeaderOrFollower
+        if not partition.is_epoch_written:
+            self._prepare_first_append(partition)
+        topic, number = partition.topic_partition
+        if topic == OFFSETS_TOPIC and number < self.groups.shards.partition_count:
+            self.groups.end_transaction(number, marker, done)
+            return
+        ticket = partition.append_marker(marker)
+        if ticket.is_durable:
+            done(None)
+        else:
+            ticket.on_done(lambda: done(ticket.error))
+
+    def _prepare_shard_append(self, shard: Shard) -> None:
         partition = self.partition(shard.topic, shard.partition)
         if not partition.is_epoch_written and not self._is_read_only:
             self._prepare_first_append(partition)
-        return partition.leader_epoch
 
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
         """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""

@@ -32,9 +32,6 @@ class LocalMembership:
     def leader_for(self, partition: TopicPartition) -> int:
         return self._node_id
 
-    def owner(self, key: str) -> int:
-        return self._node_id
-
     def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]:
         endpoint = self._endpoints.get(listener_name)
         return () if endpoint is None else (endpoint,)

@@ -12,6 +12,7 @@ from typing import Final
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
+    ActiveProducer,
     EpochEndOffset,
     FileSpan,
     LogOffsets,
@@ -34,6 +35,7 @@ from ottla.model import (
     IsolationLevel,
     TopicId,
     TopicPartition,
+    TxnMarker,
 )
 from ottla.records.validation import ProduceRules, ValidatedBatch, validate_produced
 
@@ -174,6 +176,13 @@ class Partition:
             except KafkaError:
                 break
         return self._log.begin_appends(self.topic_partition, valid, self.leader_epoch)
+
+    def append_marker(self, marker: TxnMarker) -> Ticket:
+        """Append a commit or abort marker. Raises as `RecordLog.append_marker`."""
+        return self._log.append_marker(self.topic_partition, marker, self.leader_epoch)
+
+    def find_producer(self, producer_id: int) -> ActiveProducer | None:
+        return self._log.find_producer(self.topic_partition, producer_id)
 
     def offsets(self) -> LogOffsets:
         return self._log.offsets(self.topic_partition)

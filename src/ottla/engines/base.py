@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
-from ottla.engine import LogDirectories, Membership, RecordLog, StateStore
+from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
@@ -22,7 +22,7 @@ class EngineParts(NamedTuple):
 
     log: RecordLog
     directories: LogDirectories
-    state: StateStore
+    state: CoordinatorStore
     metadata: MetadataController
     membership: Membership
 

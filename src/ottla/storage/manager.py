@@ -34,7 +34,9 @@ from ottla.model import (
     AppendOrigin,
     TopicId,
     TopicPartition,
+    TxnMarker,
 )
+from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.directory_admin import DirectoryAdmin
@@ -46,6 +48,7 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.producer_state import ProducerState
 from ottla.storage.log.recovery import truncate_log
 from ottla.storage.log.timestamp_search import offset_for_timestamp
 from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
@@ -314,6 +317,17 @@ class LogManager:
         log = self.loader.log(partition)
         return log.append(batch, leader_epoch, origin, log_append_time_ms, transaction_version)
 
+    def append_marker(self, partition: TopicPartition, marker: TxnMarker, leader_epoch: int) -> Ticket:
+        control_type = ControlType.COMMIT if marker.is_commit else ControlType.ABORT
+        batch = end_transaction_batch(
+            EndTransactionMarker(control_type, marker.coordinator_epoch),
+            producer_id=marker.producer.producer_id,
+            producer_epoch=marker.producer.epoch,
+            timestamp_ms=self._context.clock.wall_ms(),
+        )
+        origin, version = AppendOrigin.COORDINATOR, marker.transaction_version
+        return self.begin_append(partition, bytearray(batch), leader_epoch, origin, NO_TIMESTAMP_MS, version)
+
     def begin_appends(
         self, partition: TopicPartition, batches: Sequence[ValidatedBatch], leader_epoch: int
     ) -> Sequence[Ticket]:
@@ -377,18 +391,23 @@ class LogManager:
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         if not self._registry.location(partition).has_kafka_format:
             return ()
-        return [
-            ActiveProducer(
-                state.producer_id,
-                state.producer_epoch,
-                state.last_sequence,
-                state.last_timestamp_ms,
-                state.coordinator_epoch,
-                NO_OFFSET if state.current_txn_first_offset is None else state.current_txn_first_offset,
-            )
-            for state in self.log(partition).producers
-        ]
+        return [_describe_producer(state) for state in self.log(partition).producers]
+
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+        state = self.log(partition).producers.find(producer_id)
+        return None if state is None else _describe_producer(state)
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
         """Under `ottla.flush.policy=os` the callback runs inside `begin_append`."""
         self._context.on_advance = callback
+
+
+def _describe_producer(state: ProducerState) -> ActiveProducer:
+    return ActiveProducer(
+        state.producer_id,
+        state.producer_epoch,
+        state.last_sequence,
+        state.last_timestamp_ms,
+        state.coordinator_epoch,
+        NO_OFFSET if state.current_txn_first_offset is None else state.current_txn_first_offset,
+    )

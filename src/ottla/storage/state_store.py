@@ -12,7 +12,16 @@ from typing import Final
 from ottla.clock import Clock
 from ottla.engine import Offload, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
-from ottla.model import NO_OFFSET, NO_PRODUCER_ID, NO_TIMESTAMP_MS, OFFSETS_TOPIC, AppendOrigin, TopicPartition
+from ottla.model import (
+    NO_OFFSET,
+    NO_PRODUCER_ID,
+    NO_TIMESTAMP_MS,
+    OFFSETS_TOPIC,
+    AppendOrigin,
+    ProducerIdentity,
+    TopicPartition,
+    TxnMarker,
+)
 from ottla.records.batch import BATCH_LENGTH_AT, LOG_OVERHEAD_BYTES, RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
@@ -59,7 +68,24 @@ class LocalStateStore:
             ) from error
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
+        return self._append(shard, records, epoch, None)
+
+    def append_transactional(
+        self, shard: Shard, records: Sequence[StateRecord], epoch: int, producer: ProducerIdentity
+    ) -> Ticket:
+        return self._append(shard, records, epoch, producer)
+
+    def append_marker(self, shard: Shard, marker: TxnMarker, epoch: int) -> Ticket:
+        return self._logs.append_marker(TopicPartition(shard.topic, shard.partition), marker, epoch)
+
+    def _append(
+        self, shard: Shard, records: Sequence[StateRecord], epoch: int, producer: ProducerIdentity | None
+    ) -> Ticket:
         builder = BatchBuilder(codec=self._offsets_codec if shard.topic == OFFSETS_TOPIC else Codec.NONE)
+        if producer is not None:
+            builder.producer_id, builder.producer_epoch = producer
+            builder.base_sequence = 0  # as in Kafka; a coordinator's sequences are not checked
+            builder.is_transactional = True
         now_ms = self._clock.wall_ms()
         for record in records:
             builder.append(now_ms, record.key, record.value)
@@ -89,6 +115,14 @@ class ReadOnlyStateStore:
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:
         """Return a completed ticket without offsets."""
         return Ticket(self._offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=True)
+
+    def append_transactional(
+        self, shard: Shard, records: Sequence[StateRecord], epoch: int, producer: ProducerIdentity
+    ) -> Ticket:
+        return self.append(shard, records, epoch)
+
+    def append_marker(self, shard: Shard, marker: TxnMarker, epoch: int) -> Ticket:
+        return self.append(shard, (), epoch)
 
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
         """There is nothing to store."""

@@ -27,7 +27,7 @@ from ottla.config.current_config import CurrentConfig
 from ottla.config.resource_type import ResourceType
 from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.harness import Bench, MemoryShards
+from tests.broker.groups.harness import Bench, MemoryShards, shard_services
 from tests.broker.metadata.harness import LEVEL, NODE_ID, state_of, topic_id
 
 SETTINGS = {
@@ -50,11 +50,11 @@ class ConsumerBench(Bench):
         self.metadata = state_of(FeatureLevelRecord(name="group.version", feature_level=1))
         self.topic_ids: dict[str, bytes] = {}
         self._uuids = 0
-        services = GroupServices(self.timers, self.clock, self.settings, self._new_uuid)
+        services = GroupServices(self.clock, self.settings, self._new_uuid)
         self.coordinator = GroupCoordinator(
-            store=self.store, services=services, metadata=self.metadata, lead=lambda shard: 0
+            runtime=shard_services(self.store, self.timers, self.clock), services=services, metadata=self.metadata
         )
-        self.coordinator.open(4)
+        self.coordinator.shards.load_all([5] * 4)
 
     def restarted(self, **settings: str) -> ConsumerBench:
         """Another coordinator on the same records and topics."""

@@ -20,6 +20,8 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import OffsetToCommit
+from ottla.broker.runtime.shards import ShardServices
+from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
@@ -179,13 +181,17 @@ class Member:
         return MemberClaim(self.member_id, self.joined.generation_id, self.instance_id)
 
 
+def shard_services(store, timers, clock):
+    return ShardServices(store, timers, clock, TimeSlices(timers, clock), prepare_append=lambda shard: None)
+
+
 def make_coordinator(
     store: StateStore, timers: Timers, clock: ManualClock, settings: CurrentConfig
 ) -> GroupCoordinator:
     """A coordinator whose member ids can be told in advance; it has no shards yet."""
     numbers = itertools.count(1)
-    services = GroupServices(timers, clock, settings, new_uuid=lambda: f"uuid{next(numbers)}")
-    return GroupCoordinator(store=store, services=services, metadata=state_of(), lead=lambda shard: 5)
+    services = GroupServices(clock, settings, new_uuid=lambda: f"uuid{next(numbers)}")
+    return GroupCoordinator(runtime=shard_services(store, timers, clock), services=services, metadata=state_of())
 
 
 class Bench:
@@ -198,7 +204,7 @@ class Bench:
         named = {name.replace("_", "."): value for name, value in settings.items()}
         self.settings = CurrentConfig(BrokerConfig.from_properties({**SETTINGS, **named}))
         self.coordinator = make_coordinator(self.store, self.timers, self.clock, self.settings)
-        self.coordinator.open(PARTITIONS)
+        self.coordinator.shards.load_all([5] * PARTITIONS)
 
     def restart(self, **settings: str) -> Bench:
         """Another coordinator on the same records, at the same time."""

@@ -45,7 +45,7 @@ def committed_bench(make: Callable[..., Bench] = Bench) -> Bench:
     """A coordinator in whose groups something was committed, restarted when one shard had become damaged."""
     store = DamagedShards()
     before = make(store)
-    assert [before.coordinator.partition_of(group_id) for group_id in (LOST, FINE)] == [2, 3]
+    assert [before.coordinator.shards.partition_of(group_id) for group_id in (LOST, FINE)] == [2, 3]
     for group_id in (LOST, FINE):
         assert before.commit(("t", 0, 7), group_id=group_id) == [None]
     store.is_damaged = True
@@ -103,7 +103,9 @@ def test_who_asks_about_its_groups_hears_that_nobody_coordinates_them(api: str) 
 
 def test_groups_of_other_partitions_are_served() -> None:
     bench = committed_bench()
-    assert bench.coordinator.is_ready  # FindCoordinator names this broker, for these groups as for the others
+    assert (
+        bench.coordinator.shards.partition_count
+    )  # FindCoordinator names this broker, for these groups as for the others
     assert bench.states() == {FINE: "Empty"}
     assert [group.group_id for group in bench.coordinator.list_groups()] == [FINE]
     assert bench.committed(FINE) == {("t", 0): 7}
@@ -115,7 +117,7 @@ def test_groups_of_other_partitions_are_served() -> None:
 
 def test_it_is_said_once_with_what_is_wrong(caplog: pytest.LogCaptureFixture) -> None:
     bench = committed_bench()
-    bench.coordinator.open(PARTITIONS)  # as with every change of topics
+    bench.coordinator.shards.load_all([5] * PARTITIONS)  # as with every change of topics
     (line,) = caplog.records
     assert line.levelno == logging.ERROR
     assert line.getMessage().startswith(PROBLEM)
@@ -128,7 +130,7 @@ def test_nothing_is_written_to_it() -> None:
     before = list(bench.store.batches[DAMAGED])
     bench.coordinator.forget_topics(["t"])
     bench.advance(30 * A_DAY_SECONDS)
-    bench.coordinator.close()
+    bench.coordinator.shards.close()
     assert bench.store.batches[DAMAGED] == before
     assert len(bench.store.batches[Shard(OFFSETS_TOPIC, 3)]) > 1
 
@@ -147,4 +149,4 @@ def test_members_of_what_was_read_before_the_damage_have_no_sessions() -> None:
     store.is_damaged = True
     after = before.restart()
     expiry_only = len(Bench().timers)
-    assert len(after.timers) == expiry_only
+    assert len(after.timers) == expiry_only - 1  # each loaded shard has its own

@@ -97,7 +97,7 @@ KINDS = pytest.mark.parametrize("records", [SHARE, SHARE_EMPTY, STREAMS, STREAMS
 def bench_with(*records: StateRecord, has_offset: bool = True) -> Bench:
     """A coordinator that has loaded these records of `GROUP`, and an offset of long ago."""
     store = MemoryShards()
-    shard = Shard(OFFSETS_TOPIC, Bench().coordinator.partition_of(GROUP))
+    shard = Shard(OFFSETS_TOPIC, Bench().coordinator.shards.partition_of(GROUP))
     offset = encode_group_record(offset_record(GROUP, PARTITION, CommittedOffset(20, commit_timestamp_ms=1)))
     store.batches[shard] = [StateBatch(0, 0, [offset, *records] if has_offset else list(records))]
     assert shard.partition < PARTITIONS

@@ -61,7 +61,7 @@ def coordinator(case: str, store: LocalStateStore) -> GroupCoordinator:
     """A coordinator that has replayed them."""
     settings = CurrentConfig(BrokerConfig.from_properties({}))
     made = make_coordinator(store, Timers(), ManualClock(), settings)
-    made.open(shard_count(case))
+    made.shards.load_all([0] * shard_count(case))
     return made
 
 

@@ -8,6 +8,9 @@ from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import CommittedOffset, offset_record, offset_tombstone
 from ottla.broker.groups.shard import GroupShard, encode_group_record, tombstone
+from ottla.broker.runtime.shards import ShardLog
+from ottla.broker.runtime.time_slices import at_once
+from ottla.clock import Timers
 from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
@@ -18,7 +21,9 @@ from ottla.protocol.internal.group_records import (
     GroupMetadataKey,
     GroupMetadataValue,
 )
-from tests.broker.groups.harness import Bench, MemoryShards
+from ottla.protocol.primitives import DecodeError
+from ottla.testing.clock import ManualClock
+from tests.broker.groups.harness import Bench, MemoryShards, shard_services
 
 SHARD = Shard("__consumer_offsets", 0)
 PARTITION = TopicPartition("t", 0)
@@ -56,8 +61,9 @@ class Log:
         return self
 
     def load(self) -> GroupShard:
-        shard = GroupShard(SHARD, self.store, lead=lambda shard: 0, make_simple_group=ClassicGroup)
-        shard.load()
+        log = ShardLog(SHARD, 0, shard_services(self.store, Timers(), ManualClock()), pytest.fail)
+        shard = GroupShard(log, make_simple_group=ClassicGroup)
+        at_once(shard.load())
         return shard
 
     def offset(self, group_id: str = "g") -> int | None:
@@ -139,7 +145,7 @@ def test_records_of_a_type_that_nobody_knows_are_left_alone() -> None:
 def test_a_record_that_cannot_be_read_ends_the_load(record: StateRecord, producer_id: int) -> None:
     """As in Kafka 4.4, which was asked with each of these: without it a group would go on from an older offset."""
     log = Log().append(commit_of(1), commit_of(2)).append(record, producer_id=producer_id)
-    with pytest.raises(KafkaStorageError, match="__consumer_offsets-0 cannot be loaded: the record of offset 2 "):
+    with pytest.raises(DecodeError, match="the record of offset 2 "):
         log.load()
 
 
@@ -180,7 +186,7 @@ def test_groups_are_spread_over_the_shards_by_kafkas_hash() -> None:
         2: 10,
         3: 10,
     }
-    assert bench.coordinator.partition_of("group-0") == 2
+    assert bench.coordinator.shards.partition_of("group-0") == 2
 
 
 def test_deleting_a_group_is_durable_and_takes_its_offsets_along() -> None:

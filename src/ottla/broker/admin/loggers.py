@@ -22,10 +22,13 @@ MODULES: Final = (
     "ottla.broker.broker",
     "ottla.broker.groups.classic.rebalance",
     "ottla.broker.groups.consumer.service",
-    "ottla.broker.groups.coordinator",
     "ottla.broker.groups.offset_commits",
     "ottla.broker.groups.shard",
+    "ottla.broker.local_peers",
     "ottla.broker.metadata.controller",
+    "ottla.broker.runtime.shards",
+    "ottla.broker.transactions.markers",
+    "ottla.broker.transactions.shard",
     "ottla.dialects.jafka.conversation",
     "ottla.dialects.kafka.dialect",
     "ottla.dialects.kafka.errors",
@@ -57,6 +60,7 @@ MODULES: Final = (
 
 ALIASES: Final = {
     "ottla.broker.groups.consumer_sessions": "ottla.broker.groups.consumer.service",
+    "ottla.broker.groups.coordinator": "ottla.broker.runtime.shards",
     "ottla.broker.groups.rebalance": "ottla.broker.groups.classic.rebalance",
     "ottla.storage.checkpointing": "ottla.storage.logdir.checkpointer",
     "ottla.storage.chores": "ottla.storage.maintenance",

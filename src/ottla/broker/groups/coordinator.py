@@ -9,12 +9,8 @@ with the shard.
 
 from __future__ import annotations
 
-import gc
-import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
@@ -33,34 +29,26 @@ from ottla.broker.groups.consumer.describe import DescribedConsumerGroup, descri
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatReply, check_heartbeat
 from ottla.broker.groups.consumer.service import ConsumerProtocol
-from ottla.broker.groups.deadlines import Deadline
 from ottla.broker.groups.foreign import ForeignGroup
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offset_commits import OffsetCommits
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
-from ottla.broker.groups.shard import GroupShard, coordinator_error
+from ottla.broker.groups.shard import GroupShard
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.read_only import refuse_change
-from ottla.engine import Shard, StateStore
+from ottla.broker.runtime.shards import ShardLog, ShardServices, ShardSet
+from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import (
     GroupIdNotFound,
     InconsistentGroupProtocol,
     InvalidGroupId,
     InvalidSessionTimeout,
     KafkaError,
-    KafkaStorageError,
-    NotCoordinator,
     UnsupportedVersion,
 )
-from ottla.model import OFFSETS_TOPIC, TopicPartition
-from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.records.hashing import coordinator_partition
-
-_log = logging.getLogger(__name__)
-
-MINUTE_MS: Final = 60_000
+from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +62,12 @@ class _Protocols:
     classic_members: ClassicMembers
     """Consumer group members that use the classic protocol."""
 
+    def load(self) -> Steps[None]:
+        return self.shard.load()
+
+    def close(self) -> None:
+        self.shard.close()
+
 
 class GroupCoordinator:
     """Serves this broker's groups. Never blocks: responses that must wait are delivered by callback."""
@@ -81,90 +75,35 @@ class GroupCoordinator:
     def __init__(
         self,
         *,
-        store: StateStore,
+        runtime: ShardServices,
         services: GroupServices,
         metadata: MetadataView,
-        lead: Callable[[Shard], int],
         is_read_only: bool = False,
     ) -> None:
         """With `is_read_only`, groups work as usual but offsets are never committed, deleted or expired."""
         self._is_read_only = is_read_only
-        self._store = store
         self._services = services
         self._settings = GroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
-        self._lead = lead
-        self._kinds: list[_Protocols | None] = []
-        """By partition; None for one that could not be loaded."""
-        self._expiry: Deadline = services.deadline(self._expire_offsets)
+        self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_takeover)
 
     # -- shards ---------------------------------------------------------------------------------------------------
 
-    @property
-    def is_ready(self) -> bool:
-        """True when there are shards."""
-        return bool(self._kinds)
-
-    def open(self, partitions: int) -> None:
-        """Load the shards: the topic is there, with so many partitions. More that it gets later are not used.
-
-        One that cannot be loaded is left out, with a line in the log; all others serve.
-        """
-        if self._kinds:
-            return
-        with _collector_paused():
-            self._kinds = [self._load_shard(number) for number in range(partitions)]
-        if not self._is_read_only:
-            self._expiry.set(self._services.integer("offsets.retention.check.interval.ms"))
-
-    def close(self) -> None:
-        """Send away who waits: the broker stops, or the topic is gone."""
-        kinds = list(self._loaded())
-        self._kinds = []
-        self._expiry.cancel()
-        for protocols in kinds:
-            protocols.shard.close()
-
-    def _load_shard(self, number: int) -> _Protocols | None:
-        kinds = self._make_shard(number)
-        try:
-            kinds.shard.load()
-        except KafkaStorageError as error:
-            _log.error("%s. Its groups have no coordinator until a start finds it whole; all others are served", error)
-            return None
-        return kinds
-
-    def _make_shard(self, number: int) -> _Protocols:
-        shard = GroupShard(Shard(OFFSETS_TOPIC, number), self._store, lead=self._lead, make_simple_group=ClassicGroup)
+    def _create_shard(self, log: ShardLog) -> _Protocols:
+        shard = GroupShard(log, make_simple_group=ClassicGroup)
         classic = ClassicProtocol(shard, self._services)
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
-        return _Protocols(
-            shard,
-            classic,
-            consumer,
-            OffsetCommits(shard, self._services),
-            ClassicMembers(shard, self._services, consumer),
-        )
+        offset_commits = OffsetCommits(shard, self._services)
+        if not self._is_read_only:
+            shard.on_loaded(offset_commits.schedule_expiry)
+        return _Protocols(shard, classic, consumer, offset_commits, ClassicMembers(shard, self._services, consumer))
 
-    def partition_of(self, group_id: str) -> int:
-        """The partition that a group lives in. Raises `NotCoordinator` while there is none."""
-        if not self._kinds:
-            raise NotCoordinator
-        return coordinator_partition(group_id, len(self._kinds))
-
-    def _protocols_of(self, group_id: str) -> _Protocols:
-        number = self.partition_of(group_id)
-        protocols = self._kinds[number]
-        if protocols is None:
-            raise NotCoordinator(f"{OFFSETS_TOPIC}-{number} could not be loaded at the start: see the broker's log")
-        return protocols
-
-    def _loaded(self) -> Iterator[_Protocols]:
-        return (protocols for protocols in self._kinds if protocols is not None)
+    def _on_takeover(self, protocols: _Protocols) -> Steps[None]:
+        return protocols.offset_commits.forget_missing_topics(self._topics)
 
     def find(self, group_id: str) -> Group | None:
         """Return a group of any type, or None. Raises `NotCoordinator`."""
-        return self._protocols_of(group_id).shard.groups.get(group_id)
+        return self.shards.for_key(group_id).shard.groups.get(group_id)
 
     def _get(self, group_id: str) -> Group:
         group = self.find(group_id)
@@ -174,7 +113,7 @@ class GroupCoordinator:
 
     def groups(self) -> Iterator[Group]:
         """Iterate over the groups of all loaded shards."""
-        return (group for protocols in self._loaded() for group in protocols.shard.groups.values())
+        return (group for protocols in self.shards.loaded() for group in protocols.shard.groups.values())
 
     # -- classic members ------------------------------------------------------------------------------------------
 
@@ -186,7 +125,7 @@ class GroupCoordinator:
             reply(JoinOutcome(member_id=request.member_id, error=error))
             return
         try:
-            protocols = self._protocols_of(request.group_id)
+            protocols = self.shards.for_key(request.group_id)
             group = self._consumer_group_to_join(protocols, request.group_id)
         except KafkaError as error:
             reply(JoinOutcome(member_id="", error=error))
@@ -204,7 +143,7 @@ class GroupCoordinator:
         group = protocols.consumer.find(group_id)
         if group is None or not group.is_empty:
             return group
-        _commit(protocols.shard, group.tombstones())
+        protocols.shard.commit(group.tombstones())
         return None
 
     def sync(self, request: SyncRequest, reply: SyncReply) -> None:
@@ -247,12 +186,14 @@ class GroupCoordinator:
         shortest = self._services.integer("group.min.session.timeout.ms")
         longest = self._services.integer("group.max.session.timeout.ms")
         if not shortest <= request.session_timeout_ms <= longest:
-            raise InvalidSessionTimeout(f"session timeout of {request.session_timeout_ms} ms is not between {shortest} and {longest} ms")
+            raise InvalidSessionTimeout(
+                f"session timeout of {request.session_timeout_ms} ms is not between {shortest} and {longest} ms"
+            )
 
     def _protocols_for_member(self, group_id: str) -> _Protocols:
         if not group_id:
             raise InvalidGroupId("the group id must not be empty")
-        return self._protocols_of(group_id)
+        return self.shards.for_key(group_id)
 
     # -- members of consumer groups -------------------------------------------------------------------------------
 
@@ -261,7 +202,7 @@ class GroupCoordinator:
         try:
             self._check_consumer_groups_are_served()
             check_heartbeat(beat, self._settings.assignors)
-            protocols = self._protocols_of(beat.group_id)
+            protocols = self.shards.for_key(beat.group_id)
         except KafkaError as error:
             reply(error)
         else:
@@ -276,7 +217,9 @@ class GroupCoordinator:
         self._check_consumer_groups_are_served()
         if not group_id:
             raise InvalidGroupId
-        return describe_consumer_group(self._protocols_of(group_id).consumer.get(group_id), self._topics, self._settings)
+        return describe_consumer_group(
+            self.shards.for_key(group_id).consumer.get(group_id), self._topics, self._settings
+        )
 
     def _check_consumer_groups_are_served(self) -> None:
         if not self._settings.are_consumer_groups_served:
@@ -296,6 +239,7 @@ class GroupCoordinator:
         reply: Callable[[list[KafkaError | None]], None],
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
+        producer: ProducerIdentity | None = None,
     ) -> None:
         """Commit offsets; `reply` gets one outcome per offset once they are durable.
 
@@ -303,8 +247,18 @@ class GroupCoordinator:
         """
         if self._is_read_only:
             raise refuse_change()
-        commits = self._protocols_of(group_id).offset_commits
-        commits.commit(group_id, claim, offsets, reply, expire_timestamp_ms=expire_timestamp_ms)
+        commits = self.shards.for_key(group_id).offset_commits
+        commits.commit(group_id, claim, offsets, reply, expire_timestamp_ms=expire_timestamp_ms, producer=producer)
+
+    def offsets_partition(self, group_id: str) -> TopicPartition:
+        """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""
+        return TopicPartition(*self._protocols_for_member(group_id).shard.log.shard)
+
+    def end_transaction(self, partition: int, marker: TxnMarker, done: Callable[[KafkaError | None], None]) -> None:
+        """Append a marker through its shard, and call `done` once it is durable. Raises if it is not appended."""
+        shard = self.shards.get(partition).shard
+        shard.end_transaction(marker)
+        shard.when_durable(done)
 
     def check_offset_fetch(self, group_id: str, claim: MemberClaim) -> None:
         """Raise if the claimed member may not fetch the group's offsets."""
@@ -314,19 +268,19 @@ class GroupCoordinator:
 
     def committed_offset(self, group_id: str, partition: TopicPartition) -> CommittedOffset | None:
         """Return a group's committed offset, or None."""
-        return self._protocols_of(group_id).shard.offsets.find(group_id, partition.topic, partition.partition)
+        return self.shards.for_key(group_id).shard.offsets.find(group_id, partition.topic, partition.partition)
 
     def committed_offsets(self, group_id: str) -> Mapping[str, Mapping[int, CommittedOffset]]:
         """Return all offsets of a group, by topic and partition."""
-        return self._protocols_of(group_id).shard.offsets.of_group(group_id)
+        return self.shards.for_key(group_id).shard.offsets.of_group(group_id)
 
     def is_offset_pending(self, group_id: str, partition: TopicPartition) -> bool:
         """Return whether an open transaction has committed an offset for this partition."""
-        return self._protocols_of(group_id).shard.offsets.is_pending(group_id, partition.topic, partition.partition)
+        return self.shards.for_key(group_id).shard.offsets.is_pending(group_id, partition.topic, partition.partition)
 
     def when_durable(self, group_id: str, done: Callable[[KafkaError | None], None]) -> None:
         """Call `done` once all records appended to the group's shard so far are durable."""
-        self._protocols_of(group_id).shard.when_durable(done)
+        self.shards.for_key(group_id).shard.when_durable(done)
 
     def delete_offsets(
         self,
@@ -371,37 +325,12 @@ class GroupCoordinator:
         try:
             if self._is_read_only:
                 raise refuse_change()
-            self._protocols_of(group_id).offset_commits.delete_group(self._get(group_id), reply)
+            self.shards.for_key(group_id).offset_commits.delete_group(self._get(group_id), reply)
         except KafkaError as error:
             reply(error)
 
     def forget_topics(self, topics: Iterable[str]) -> None:
         """Delete all groups' offsets for deleted topics."""
         names = list(topics)
-        for protocols in self._loaded():
+        for protocols in self.shards.loaded():
             protocols.offset_commits.forget_topics(names)
-
-    def _expire_offsets(self) -> None:
-        self._expiry.set(self._services.integer("offsets.retention.check.interval.ms"))
-        for protocols in self._loaded():
-            protocols.offset_commits.expire()
-
-
-@contextmanager
-def _collector_paused() -> Iterator[None]:
-    """Look for no garbage meanwhile: a load makes much that stays, and looking through it takes as long as the load."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-def _commit(shard: GroupShard, records: Sequence[CoordinatorRecord]) -> None:
-    """Commit what a client asked for. Raises what the client is told."""
-    try:
-        shard.commit(records)
-    except KafkaError as error:
-        raise coordinator_error(error) or error from error

@@ -13,6 +13,7 @@ from typing import Final
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group, MemberClaim
+from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offsets import (
     NO_EXPIRY,
     CommittedOffset,
@@ -21,7 +22,8 @@ from ottla.broker.groups.offsets import (
     offset_record,
     offset_tombstone,
 )
-from ottla.broker.groups.shard import GroupShard, coordinator_error
+from ottla.broker.groups.shard import GroupShard
+from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -31,7 +33,7 @@ from ottla.errors import (
     OffsetMetadataTooLarge,
     RecordListTooLarge,
 )
-from ottla.model import TopicId, TopicPartition
+from ottla.model import ZERO_TOPIC_ID, ProducerIdentity, TopicId, TopicPartition
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 _log = logging.getLogger(__name__)
@@ -46,11 +48,12 @@ Outcomes = list[KafkaError | None]
 class OffsetCommits:
     """The offsets of one shard's groups."""
 
-    __slots__ = ("_services", "_shard")
+    __slots__ = ("_expiry", "_services", "_shard")
 
     def __init__(self, shard: GroupShard, services: GroupServices) -> None:
         self._shard = shard
         self._services = services
+        self._expiry = shard.log.deadline(self._expire)
 
     # -- requests ---------------------------------------------------------------------------------------------------
 
@@ -62,21 +65,25 @@ class OffsetCommits:
         reply: Callable[[Outcomes], None],
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
+        producer: ProducerIdentity | None = None,
     ) -> None:
-        """Commit offsets; `reply` gets one outcome per offset.
+        """Commit offsets, in `producer`'s transaction if given; `reply` gets one outcome per offset.
 
         Raises the errors of `Group.check_offset_commit`. A member of an unknown group gets `GroupIdNotFound`, or
         `IllegalGeneration` in request versions that predate KIP-848.
         """
         group = self._shard.groups.get(group_id)
         if group is not None:
-            group.check_offset_commit(claim, is_transactional=False)
+            group.check_offset_commit(claim, is_transactional=producer is not None)
             group.check_committed_partitions(claim, [_with_id(one) for one in offsets])
-            group.touch(claim.member_id)
+            if producer is None:
+                group.touch(claim.member_id)
         elif claim.epoch >= 0:
             if not claim.knows_member_epochs:
                 raise IllegalGeneration
             raise GroupIdNotFound(f"group {group_id} not found")
+        elif producer is not None:
+            self._shard.ensure_group(group_id)  # even if every offset is rejected, as in Kafka
         max_metadata_bytes = self._services.integer("offset.metadata.max.bytes")
         outcomes: Outcomes = [
             OffsetMetadataTooLarge() if len(one.metadata) > max_metadata_bytes else None for one in offsets
@@ -93,7 +100,8 @@ class OffsetCommits:
                 )
                 for one, refusal in zip(offsets, outcomes, strict=True)
                 if refusal is None
-            ]
+            ],
+            producer,
         )
         self._reply_when_durable(outcomes, reply)
 
@@ -121,14 +129,15 @@ class OffsetCommits:
         self._commit([*tombstones, *group.tombstones()])
         self._shard.when_durable(reply)
 
-    def _commit(self, records: Sequence[CoordinatorRecord]) -> None:
+    def _commit(self, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None) -> None:
         """Append a request's records. Raises the error to return to the client."""
         try:
-            self._shard.commit(records)
+            if producer is None:
+                self._shard.commit(records)
+            else:
+                self._shard.commit_transactional(records, producer)
         except RecordListTooLarge as error:
             raise InvalidCommitOffsetSize(error.message) from error
-        except KafkaError as error:
-            raise coordinator_error(error) or error from error
 
     def _reply_when_durable(self, outcomes: Outcomes, reply: Callable[[Outcomes], None]) -> None:
         self._shard.when_durable(
@@ -149,8 +158,28 @@ class OffsetCommits:
             ]
         )
 
-    def expire(self) -> None:
+    def forget_missing_topics(self, topics: GroupTopics) -> Steps[None]:
+        """Delete the offsets of topic ids that no longer exist."""
+        version = None
+        while version != topics.version:  # a topic may be deleted between steps
+            version = topics.version
+            for group_id in list(self._shard.groups):
+                self._commit_cleanup(
+                    [
+                        offset_tombstone(group_id, partition)
+                        for partition, committed in self._shard.offsets.expirable(group_id)
+                        if committed.topic_id != ZERO_TOPIC_ID and topics.name_of(committed.topic_id) is None
+                    ]
+                )
+                yield
+
+    def schedule_expiry(self) -> None:
+        """Schedule the next periodic check for expired offsets."""
+        self._expiry.set(self._services.integer("offsets.retention.check.interval.ms"))
+
+    def _expire(self) -> None:
         """Delete expired offsets, and empty groups that have none left."""
+        self.schedule_expiry()
         retention_ms = self._services.integer("offsets.retention.minutes") * MINUTE_MS
         rule = ExpiryRule(retention_ms, self._services.clock.wall_ms())
         self._commit_cleanup([record for group in self._shard.groups.values() for record in self._expired(group, rule)])
@@ -174,7 +203,7 @@ class OffsetCommits:
             for start in range(0, len(records), RECORDS_AT_ONCE):
                 self._shard.commit(records[start : start + RECORDS_AT_ONCE])
         except KafkaError:
-            _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.shard)})
+            _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.log)})
 
 
 def _with_id(offset: OffsetToCommit) -> TopicIdPartition:

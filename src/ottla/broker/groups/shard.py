@@ -24,9 +24,10 @@ from ottla.broker.groups.foreign import (
 )
 from ottla.broker.groups.group import Group
 from ottla.broker.groups.offsets import CommittedOffsets
-from ottla.engine import Shard, StateBatch, StateRecord, StateStore, Ticket
-from ottla.errors import KafkaError, KafkaStorageError, NotCoordinator
-from ottla.model import NO_PRODUCER_ID, TopicPartition
+from ottla.broker.runtime.shards import RECORDS_PER_STEP, Done, ShardLog
+from ottla.broker.runtime.time_slices import Steps
+from ottla.engine import StateBatch, StateRecord
+from ottla.model import NO_PRODUCER_ID, ProducerIdentity, TxnMarker
 from ottla.protocol.internal.framing import (
     CoordinatorRecord,
     RawCoordinatorRecord,
@@ -46,40 +47,19 @@ GROUP_TYPES: Final = (b"\x02", b"\x03", b"\x0b", b"\x11")
 """Record types of the group-level keys of classic, consumer, share and streams groups."""
 
 Replay = Callable[[CoordinatorRecord], None]
-Done = Callable[[KafkaError | None], None]
 
 
 class GroupShard:
     """The state of one partition. The persistent parts of `groups` and `offsets` change only by replay."""
 
-    __slots__ = (
-        "_lead",
-        "_loaded",
-        "_make_simple_group",
-        "_replays",
-        "_store",
-        "_ticket",
-        "groups",
-        "offsets",
-        "shard",
-    )
+    __slots__ = ("_loaded", "_make_simple_group", "_replays", "groups", "log", "offsets")
 
-    def __init__(
-        self,
-        shard: Shard,
-        store: StateStore,
-        *,
-        lead: Callable[[Shard], int],
-        make_simple_group: Callable[[str], Group],
-    ) -> None:
+    def __init__(self, log: ShardLog, *, make_simple_group: Callable[[str], Group]) -> None:
         """`make_simple_group` creates the group of a client that commits offsets without joining."""
-        self.shard = shard
+        self.log = log
         self.groups: dict[str, Group] = {}
         self.offsets = CommittedOffsets()
-        self._store = store
-        self._lead = lead
         self._make_simple_group = make_simple_group
-        self._ticket: Ticket | None = None
         self._replays: dict[type[Message], Replay] = {}
         self._loaded: list[Callable[[], None]] = []
 
@@ -96,49 +76,53 @@ class GroupShard:
     # -- decide, append, replay -----------------------------------------------------------------------------------
 
     def commit(self, records: Sequence[CoordinatorRecord]) -> None:
-        """Append records as one batch and replay them. Raises `KafkaStorageError`, leaving the state unchanged."""
+        """Append records as one batch and replay them. Raises as `ShardLog.append`, leaving the state unchanged."""
         if records:
             stored = [encode_group_record(record) for record in records]
-            self._ticket = ticket = self._store.append(self.shard, stored, self._lead(self.shard))
-            for record_offset, record in enumerate(records, ticket.base_offset):
+            for record_offset, record in enumerate(records, self.log.append(stored)):
                 self._replay(record, record_offset)
+
+    def commit_transactional(self, records: Sequence[CoordinatorRecord], producer: ProducerIdentity) -> None:
+        """Like `commit`, for offsets that stay pending until the producer's marker arrives."""
+        if records:
+            base_offset = self.log.append_transactional([encode_group_record(record) for record in records], producer)
+            for record_offset, record in enumerate(records, base_offset):
+                self._replay(record, record_offset, producer.producer_id)
+
+    def end_transaction(self, marker: TxnMarker) -> None:
+        """Append a marker and commit or discard its producer's pending offsets. Raises as `ShardLog.append_marker`."""
+        self.log.append_marker(marker)
+        self.offsets.replay_end_of_transaction(marker.producer.producer_id, is_commit=marker.is_commit)
+
+    def ensure_group(self, group_id: str) -> None:
+        """Create a simple group in memory, unless a group with this id exists."""
+        if group_id not in self.groups:
+            self.groups[group_id] = self._make_simple_group(group_id)
 
     def when_durable(self, done: Done) -> None:
         """Call `done` once all records appended so far are durable (possibly at once), or with the error."""
-        ticket = self._ticket
-        if ticket is not None and ticket.is_durable:
-            ticket = self._ticket = None
-        if ticket is None:
-            done(None)
-        else:
-            ticket.on_done(lambda: done(coordinator_error(ticket.error)))
+        self.log.when_durable(done)
 
     # -- load -----------------------------------------------------------------------------------------------------
 
-    def load(self) -> None:
-        """Replay what is stored: records of groups first, then offsets.
-
-        Raises `KafkaStorageError` for what cannot be read; the shard is not to be used then, and has no timers.
-        """
+    def load(self) -> Steps[None]:
+        """Replay group records, then offsets, and start the timers. Raises `KafkaStorageError` or `DecodeError`."""
         stored = NewestRecords()
-        try:
-            for batch in self._store.load(self.shard):
-                stored.take(batch)
-            self._replay_all(stored.committed, NO_PRODUCER_ID)
-            for producer_id, pending in stored.pending.items():
-                self._replay_all(pending, producer_id)
-        except DecodeError as error:
-            raise KafkaStorageError(f"{TopicPartition(*self.shard)} cannot be loaded: {error}") from error
+        yield from self.log.read(stored.take)
+        yield from self._replay_all(stored.committed, NO_PRODUCER_ID)
+        for producer_id, pending in stored.pending.items():
+            yield from self._replay_all(pending, producer_id)
         for group_id in stored.committing_groups:
-            if group_id not in self.groups:
-                self.groups[group_id] = self._make_simple_group(group_id)
+            self.ensure_group(group_id)
         for callback in self._loaded:
             callback()
 
-    def _replay_all(self, stored: RecordsByKey, producer_id: int) -> None:
+    def _replay_all(self, stored: RecordsByKey, producer_id: int) -> Steps[None]:
         offsets = []
         foreign = ForeignRecords()
-        for key, (record_offset, value) in stored.items():
+        for count, (key, (record_offset, value)) in enumerate(stored.items(), 1):
+            if count % RECORDS_PER_STEP == 0:
+                yield
             if value is None:
                 continue
             if key[1:TYPE_BYTES] == OFFSET_TYPE:
@@ -151,7 +135,9 @@ class GroupShard:
                 foreign.take(key, record)
         for group in foreign.groups():
             self.groups.setdefault(group.group_id, group)
-        for key, record_offset, value in offsets:
+        for count, (key, record_offset, value) in enumerate(offsets, 1):
+            if count % RECORDS_PER_STEP == 0:
+                yield
             fields = read_stored_offset(key, value)
             if fields is not None:
                 self.offsets.replay_stored(fields, record_offset=record_offset, producer_id=producer_id)
@@ -174,7 +160,7 @@ class GroupShard:
                 raise DecodeError(f"unknown version of record type {record.record_type}")
         except DecodeError as error:
             if record_type(key) not in SERVED_TYPES:
-                _log.warning("skipping an unreadable record", extra={"shard": self.shard, "error": error})
+                _log.warning("skipping an unreadable record", extra={"shard": str(self.log), "error": error})
                 return None
             raise DecodeError(
                 f"the record of offset {record_offset} cannot be read: {error} (a newer broker may have written it; "
@@ -186,8 +172,8 @@ class GroupShard:
         key = record.key
         if isinstance(key, OffsetCommitKey):
             self.offsets.replay(record, record_offset=record_offset, producer_id=producer_id)
-            if record.value is not None and key.group not in self.groups:
-                self.groups[key.group] = self._make_simple_group(key.group)
+            if record.value is not None:
+                self.ensure_group(key.group)
             return
         replay = self._replays.get(type(key))
         if replay is not None:
@@ -253,6 +239,9 @@ class NewestRecords:
             records.pop(stored_key, None)  # keep the dict in log order
             records[stored_key] = (record_offset, value)
             self._note_group(stored_key, is_removal=value is None)
+            if value is None and records is self.committed:  # a tombstone deletes pending offsets too
+                for pending in self.pending.values():
+                    pending.pop(stored_key, None)
 
     @property
     def committing_groups(self) -> list[str]:
@@ -284,8 +273,3 @@ def encode_group_record(record: CoordinatorRecord) -> StateRecord:
 def tombstone(key: Message) -> CoordinatorRecord:
     """Return the record that removes a key."""
     return CoordinatorRecord(key, None, -1)
-
-
-def coordinator_error(error: KafkaError | None) -> KafkaError | None:
-    """Return what clients are told of an append that failed: with a damaged log this is no coordinator any more."""
-    return NotCoordinator() if isinstance(error, KafkaStorageError) else error

@@ -25,17 +25,22 @@ COLLECT_SECONDS: Final = 1.0
 """How long the collector then stays enabled."""
 
 T = TypeVar("T")
-Steps = Generator[None, None, T]
-"""Work with a result of type T. State must be consistent at each yield, where other work may run."""
+Steps = Generator[Any, None, T]
+"""Work with a result of type T. State must be consistent at each yield, where other work may run.
+
+A bare `yield` offers to end the time slice. The helpers in `waiting` yield a function instead, which registers the
+callback that resumes the steps. (The yield type is `Any` because mypy allows no bare `yield` for an optional type.)
+"""
 
 
 def at_once(steps: Steps[T]) -> T:
     """Run steps to completion now. Only for work that is known to be short and never waits."""
     while True:
         try:
-            next(steps)
+            subscribe = next(steps)
         except StopIteration as end:
             return cast(T, end.value)
+        assert subscribe is None, "steps that wait must be run by TimeSlices"
 
 
 class TimeSlices:
@@ -140,7 +145,11 @@ class LongWork:
     __slots__ = ("_done", "_failed", "_is_long", "_steps", "_time_slices", "is_over")
 
     def __init__(
-        self, time_slices: TimeSlices, steps: Steps[Any], done: Callable[[Any], None], failed: Callable[[Exception], None]
+        self,
+        time_slices: TimeSlices,
+        steps: Steps[Any],
+        done: Callable[[Any], None],
+        failed: Callable[[Exception], None],
     ) -> None:
         self._time_slices = time_slices
         self._steps = steps
@@ -153,8 +162,8 @@ class LongWork:
         """Run at least one step, and more until the slice ends or the steps wait."""
         try:
             while True:
-                next(self._steps)
-                if self._time_slices.is_over():
+                subscribe = next(self._steps)
+                if subscribe is not None or self._time_slices.is_over():
                     break
         except StopIteration as end:
             self._end()
@@ -163,6 +172,10 @@ class LongWork:
             self._end()
             self._failed(error)
         else:
+            if subscribe is not None:
+                self._end_long()  # a wait may be long, and must not keep the collector paused
+                subscribe(self.resume)
+                return
             if not self._is_long:
                 self._is_long = True
                 self._time_slices.begin_long()
@@ -170,5 +183,9 @@ class LongWork:
 
     def _end(self) -> None:
         self.is_over = True
+        self._end_long()
+
+    def _end_long(self) -> None:
         if self._is_long:
+            self._is_long = False
             self._time_slices.end_long()

@@ -22,7 +22,7 @@ from ottla.engine import (
     Ticket,
     TimestampOffset,
 )
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.errors import KafkaError, KafkaStorageError, UnsupportedForMessageFormat
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_TIMESTAMP,
@@ -34,6 +34,7 @@ from ottla.model import (
     AppendOrigin,
     TopicId,
     TopicPartition,
+    TxnMarker,
 )
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
@@ -211,6 +212,9 @@ class JafkaLogs:
         """Also raises `UnsupportedForMessageFormat`. The leader epoch and append time are not stored."""
         return self.of_topic(partition).append_batch(batch)
 
+    def append_marker(self, partition: TopicPartition, marker: TxnMarker, leader_epoch: int) -> Ticket:
+        raise UnsupportedForMessageFormat(f"{partition} has ottla.format=jafka, which cannot store transactions")
+
     def begin_appends(
         self, partition: TopicPartition, batches: Sequence[ValidatedBatch], leader_epoch: int
     ) -> Sequence[Ticket]:
@@ -257,6 +261,9 @@ class JafkaLogs:
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         return ()
+
+    def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
+        return None
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
         self._manager.on_advance(callback)

@@ -553,7 +553,7 @@ def test_after_a_restart_a_group_above_the_allowed_size_rebalances(bench: Bench)
 
 def test_without_shards_members_are_sent_to_look_for_their_coordinator(bench: Bench) -> None:
     waiting = bench.stable_group(2)[0].join()
-    bench.coordinator.close()
+    bench.coordinator.shards.close()
     assert error_of(waiting.joined) is NotCoordinator
     assert error_of(waiting.heartbeat()) is NotCoordinator
     assert error_of(bench.member().join().joined) is NotCoordinator

@@ -24,6 +24,7 @@ from ottla.model import OFFSETS_TOPIC, parse_uuid
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import ManualClock
+from tests.broker.groups.harness import shard_services
 from tests.broker.metadata.harness import state_of
 from tests.storage.harness import GOLDEN, start_manager
 
@@ -50,9 +51,11 @@ def coordinator(listed: Mapping[str, Any], store: LocalStateStore) -> GroupCoord
     topics = [TopicRecord(name=name, topic_id=parse_uuid(topic["id"])) for name, topic in listed["topics"].items()]
     served = FeatureLevelRecord(name="group.version", feature_level=1)
     settings = CurrentConfig(BrokerConfig.from_properties({}))
-    services = GroupServices(Timers(), ManualClock(), settings, new_uuid=lambda: "")
-    made = GroupCoordinator(store=store, services=services, metadata=state_of(*topics, served), lead=lambda shard: 0)
-    made.open(len(listed["topics"][OFFSETS_TOPIC]["partitions"]))
+    services = GroupServices(ManualClock(), settings, new_uuid=lambda: "")
+    made = GroupCoordinator(
+        runtime=shard_services(store, Timers(), ManualClock()), services=services, metadata=state_of(*topics, served)
+    )
+    made.shards.load_all([0] * len(listed["topics"][OFFSETS_TOPIC]["partitions"]))
     return made
 
 

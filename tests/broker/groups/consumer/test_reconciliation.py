@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.consumer.member import ConsumerMember, MemberState
-from ottla.broker.groups.consumer.reconciliation import Surroundings, Target, reconcile
+from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
 
@@ -24,11 +24,11 @@ def member(*assigned: int, epoch: int = 2, state: MemberState = MemberState.STAB
     return ConsumerMember(member_id="a", member_epoch=epoch, state=state, assigned=epochs, **said)  # type: ignore[arg-type]
 
 
-def around(owned: Iterable[int] | None, *, held: Iterable[int] = (), **said: object) -> Surroundings:
+def around(owned: Iterable[int] | None, *, held: Iterable[int] = (), **said: object) -> ReconcileContext:
     """`owned` is what the member reports, `held` what others have."""
     reported = None if owned is None else partitions(*owned)
     taken = partitions(*held)
-    return Surroundings(reported, taken.__contains__, frozenset({T, U}), **said)  # type: ignore[arg-type]
+    return ReconcileContext(reported, taken.__contains__, frozenset({T, U}), **said)  # type: ignore[arg-type]
 
 
 def test_a_member_at_its_target_stays_as_it_is() -> None:
@@ -86,7 +86,7 @@ def test_a_target_gives_nothing_that_the_member_does_not_want() -> None:
 
 
 def test_a_member_that_changes_its_mind_gives_up_before_there_is_a_new_target() -> None:
-    changed = around([0])._replace(wanted=frozenset({U}), has_changed_its_mind=True)
+    changed = around([0])._replace(wanted=frozenset({U}), has_new_subscription=True)
 
     revoking = reconcile(member(0), Target(2, partitions(0)), changed)
 

@@ -37,3 +37,17 @@ def test_no_pattern_takes_long() -> None:
     match_topics("(a*)*(a*)*(a*)*(a*)*b", ["a" * 249])
 
     assert time.perf_counter() - started < 1
+
+
+@pytest.mark.parametrize(
+    ("part", "count", "reason"),
+    [(r"\pL{300}", 1, "too large"), (r"\PL", 5000, "5000 Unicode classes"), ("a", 20_000, "20000 characters")],
+)
+def test_expensive_patterns_are_rejected(part, count, reason):
+    with pytest.raises(InvalidRegularExpression, match=reason):
+        check_pattern(part * count)
+
+
+def test_a_pattern_may_list_hundreds_of_topics():
+    names = [f"{number * 7919}-orders-eu" for number in range(600)]
+    assert match_topics("|".join(names), [*names, "other"]) == set(names)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ottla.broker.broker import Broker
+from ottla.broker.local_peers import LocalPeers
 from ottla.broker.membership import LocalMembership
 from ottla.broker.metadata.registration import format_records
 from ottla.clock import Timers
@@ -40,11 +41,12 @@ class Bench:
             state=LocalStateStore(logs, self.clock),
             metadata=self.controller,
             membership=membership,
+            create_peers=lambda broker: LocalPeers(broker, lambda run: self.timers.call_at(0, run)),
             timers=self.timers,
             clock=self.clock,
         )
         self.broker.load_topics()
-        self.broker.load_groups()
+        self.broker.load_coordinators()
 
     def context(self, version: int) -> RequestContext:
         return RequestContext(self.broker, Peer(LISTENER, "localhost", 50_000), api_version=version)
@@ -64,4 +66,8 @@ class Bench:
 
     def begin(self, answer: Any) -> Any:
         """Return what a handler comes to, which may still have to wait; what goes in steps is done in one turn."""
-        return finish(answer)[0] if isinstance(answer, Generator) else answer
+        return finish(answer, self._flush)[0] if isinstance(answer, Generator) else answer
+
+    def _flush(self):
+        assert not self.store.tickets[-1].is_durable, "the steps wait for something other than the metadata log"
+        self.store.tickets[-1].settle()

@@ -87,7 +87,7 @@ def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench
     assert isinstance(answer, DeferredResponse)
     assert answer.response is None
     bench.store.tickets[-1].settle()
-    assert bench.broker.groups.is_ready
+    assert bench.broker.groups.shards.partition_count
     topic = bench.broker.find_topic("__consumer_offsets")
     assert topic is not None and len(topic.partitions) == 3
     image = bench.broker.image.topic("__consumer_offsets")
@@ -174,7 +174,7 @@ def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: B
     steps = offset_commit.handle(committing(*([0] * OFFSETS_AT_ONCE), *([1] * 5), offset=9), bench.context(9))
     while bench.broker.groups.committed_offsets("g")["t"][0].offset != 9:
         next(steps)
-    bench.broker.groups.close()
+    bench.broker.groups.shards.close()
     answer, _ = finish(steps)
     assert codes_of(answer) == [0] * OFFSETS_AT_ONCE + [NotCoordinator.code] * 5
 
@@ -237,7 +237,7 @@ def test_who_waits_is_sent_away_when_the_server_stops(bench: Bench) -> None:
     answer.hurry()
     assert isinstance(answer.response, JoinGroupResponse)
     assert answer.response.error_code == NOT_COORDINATOR
-    bench.broker.groups.close()  # an answer that comes now has nowhere to go
+    bench.broker.groups.shards.close()  # an answer that comes now has nowhere to go
 
 
 def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(bench: Bench) -> None:
@@ -246,6 +246,6 @@ def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(bench: B
     bench.controller.delete_topics([TopicReference(name="__consumer_offsets")])
     assert isinstance(answer.response, JoinGroupResponse)
     assert answer.response.error_code == NOT_COORDINATOR
-    assert not bench.broker.groups.is_ready
+    assert not bench.broker.groups.shards.partition_count
     coordinate(bench)
-    assert bench.broker.groups.is_ready
+    assert bench.broker.groups.shards.partition_count

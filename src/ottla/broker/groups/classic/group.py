@@ -24,8 +24,8 @@ from ottla.broker.groups.classic.requests import (
     SyncOutcome,
     SyncReply,
 )
-from ottla.broker.groups.deadlines import Deadline
 from ottla.broker.groups.group import GroupType, MemberClaim
+from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import (
     FencedInstanceId,
     GroupIdNotFound,
@@ -148,7 +148,9 @@ class ClassicMember:
         if reply is not None:
             reply(outcome)
 
-    def dismiss(self, join_error: KafkaError, sync_error: KafkaError | None = None, *, include_id: bool = False) -> None:
+    def dismiss(
+        self, join_error: KafkaError, sync_error: KafkaError | None = None, *, include_id: bool = False
+    ) -> None:
         """Fail the waiting requests of a removed member and end its session."""
         self.complete_join(JoinOutcome(member_id=self.member_id if include_id else "", error=join_error))
         self.complete_sync(SyncOutcome(error=sync_error or join_error))

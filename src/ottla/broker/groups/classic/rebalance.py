@@ -32,9 +32,8 @@ from ottla.broker.groups.classic.requests import (
     SyncReply,
     SyncRequest,
 )
-from ottla.broker.groups.deadlines import Deadline
-from ottla.broker.groups.shard import GroupShard, coordinator_error
-from ottla.clock import Clock, Timers
+from ottla.broker.groups.shard import GroupShard
+from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
 from ottla.errors import (
     GroupMaxSizeReached,
@@ -57,14 +56,10 @@ NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60 * 1000
 class GroupServices:
     """The dependencies of the group state machines."""
 
-    timers: Timers
     clock: Clock
     settings: CurrentConfig
     new_uuid: Callable[[], str]
     """Returns a random UUID in hyphenated form."""
-
-    def deadline(self, expire: Callable[[], None]) -> Deadline:
-        return Deadline(self.timers, self.clock, expire)
 
     def integer(self, setting: str) -> int:
         """Return the current value of a broker setting."""
@@ -136,7 +131,7 @@ class ClassicProtocol:
         except GroupMaxSizeReached as error:
             reply(JoinOutcome(member_id="", error=error))
         except KafkaError as error:
-            reply(JoinOutcome(member_id=request.member_id, error=coordinator_error(error)))
+            reply(JoinOutcome(member_id=request.member_id, error=error))
         else:
             self._maybe_complete_join(group)
 
@@ -174,7 +169,7 @@ class ClassicProtocol:
         if instance_id is not None and instance_id in group.static_members:
             self._replace_static_member(group, member_id, request, reply)
         elif instance_id is None and request.must_know_member_id:
-            group.pending_joins[member_id] = pending = self._services.deadline(
+            group.pending_joins[member_id] = pending = self._shard.log.deadline(
                 partial(self._expire_pending_join, group, member_id)
             )
             pending.set(request.session_timeout_ms)
@@ -302,7 +297,7 @@ class ClassicProtocol:
 
     def _end_joining_in(self, group: ClassicGroup, milliseconds: int) -> None:
         if group.join_deadline is None:
-            group.join_deadline = self._services.deadline(partial(self._end_joining, group))
+            group.join_deadline = self._shard.log.deadline(partial(self._end_joining, group))
         group.join_deadline.cancel()
         group.join_deadline.set(milliseconds)
 
@@ -348,7 +343,7 @@ class ClassicProtocol:
             self._start_session(group, member, member.session_timeout_ms)
             member.complete_join(self._generation(group, member, is_leader=group.is_leader(member.member_id)))
         if group.sync_deadline is None:
-            group.sync_deadline = self._services.deadline(partial(self._expire_syncs, group))
+            group.sync_deadline = self._shard.log.deadline(partial(self._expire_syncs, group))
         group.sync_deadline.cancel()
         group.sync_deadline.set(group.rebalance_timeout_ms)
 
@@ -398,7 +393,7 @@ class ClassicProtocol:
         try:
             self._shard.commit([group.record(assignments)])
         except KafkaError as error:
-            self._fail_syncs(group, coordinator_error(error) or error)
+            self._fail_syncs(group, error)
             self._maybe_prepare_rebalance(group, "the assignment cannot be stored")
             return
         group.state_timestamp_ms = now_ms
@@ -499,7 +494,7 @@ class ClassicProtocol:
 
     def _start_session(self, group: ClassicGroup, member: ClassicMember, milliseconds: int) -> None:
         if member.session is None:
-            member.session = self._services.deadline(partial(self._expire_session, group, member))
+            member.session = self._shard.log.deadline(partial(self._expire_session, group, member))
         member.session.set(milliseconds)
 
     def _expire_session(self, group: ClassicGroup, member: ClassicMember) -> None:

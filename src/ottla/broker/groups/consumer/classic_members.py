@@ -27,7 +27,7 @@ from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import Draft, advance, check_size, join_member
 from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember, MemberState
 from ottla.broker.groups.consumer.service import ConsumerProtocol
-from ottla.broker.groups.shard import GroupShard, coordinator_error
+from ottla.broker.groups.shard import GroupShard
 from ottla.errors import (
     FencedInstanceId,
     IllegalGeneration,
@@ -57,7 +57,7 @@ class ClassicMembers:
         try:
             outcome = self._join(group, request)
         except KafkaError as error:
-            reply(JoinOutcome(member_id="", error=coordinator_error(error)))
+            reply(JoinOutcome(member_id="", error=error))
             return
         self._shard.when_durable(
             lambda error: reply(outcome if error is None else JoinOutcome(member_id="", error=error))

@@ -24,7 +24,7 @@ from ottla.broker.groups.consumer.requests import Heartbeat
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, check_pattern, match_topics, pattern_key
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.shard import tombstone
-from ottla.errors import FencedMemberEpoch, GroupMaxSizeReached, UnreleasedInstanceId
+from ottla.errors import FencedMemberEpoch, GroupMaxSizeReached, InvalidRegularExpression, UnreleasedInstanceId
 from ottla.model import TopicId
 from ottla.protocol.internal.framing import CoordinatorRecord
 
@@ -190,8 +190,13 @@ def decide_patterns(draft: Draft, topics: GroupTopics, matched_version: int, now
     names = list(topics.names())
     for pattern in sorted(draft.group.subscribed_patterns()):
         known = draft.group.patterns.get(pattern)
-        found = MatchedTopics(match_topics(pattern, names), matched_version, now_ms)
-        is_due = is_due or found.topics != (frozenset() if known is None else known.topics)
+        previous = frozenset() if known is None else known.topics
+        try:
+            matched = match_topics(pattern, names)
+        except InvalidRegularExpression:  # stored by a broker with higher limits
+            matched = previous
+        found = MatchedTopics(matched, matched_version, now_ms)
+        is_due = is_due or matched != previous
         draft.apply(found.record(draft.group.group_id, pattern))
     draft.group.hashed_version = UNKNOWN_VERSION  # a dropped pattern may have changed the subscribed topics
     maybe_raise_epoch(draft, topics, is_due=is_due)

@@ -18,8 +18,8 @@ from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
 from ottla.broker.groups.consumer.group import GROUP_KEYS, NEVER, ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import (
-    HeartbeatContext,
     Draft,
+    HeartbeatContext,
     decide_after_removal,
     decide_heartbeat,
     decide_patterns,
@@ -29,10 +29,10 @@ from ottla.broker.groups.consumer.heartbeat import (
 from ottla.broker.groups.consumer.member import JOIN_EPOCH, LEAVE_EPOCH, ConsumerMember, MemberState
 from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_records, is_downgrade_due, upgrade_records
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome, HeartbeatReply
-from ottla.broker.groups.deadlines import Deadline
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.shard import GroupShard, coordinator_error
+from ottla.broker.groups.shard import GroupShard
+from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import GroupIdNotFound, KafkaError, RebalanceInProgress
 from ottla.model import format_uuid
 from ottla.protocol.internal.framing import CoordinatorRecord
@@ -111,7 +111,7 @@ class ConsumerProtocol:
         )
 
     def commit(self, draft: Draft) -> None:
-        """Commit a draft. Raises `KafkaStorageError`, leaving the state unchanged."""
+        """Commit a draft. Raises `NotCoordinator`, leaving the state unchanged."""
         group_id = draft.group.group_id
         replaced = self._shard.groups.get(group_id)
         if isinstance(replaced, ClassicGroup) and draft.records:
@@ -129,7 +129,7 @@ class ConsumerProtocol:
         try:
             outcome = self._leave(beat) if beat.is_leaving else self._join_or_reconcile(beat)
         except KafkaError as error:
-            reply(coordinator_error(error) or error)
+            reply(error)
             return
         self._shard.when_durable(lambda error: reply(outcome if error is None else error))
 
@@ -229,7 +229,7 @@ class ConsumerProtocol:
         deadline = deadlines.get(name)
         if deadline is None:
             expire = partial(self._expire, group_id, member_id, name)
-            deadline = deadlines[name] = self._services.deadline(expire)
+            deadline = deadlines[name] = self._shard.log.deadline(expire)
         deadline.set(milliseconds)
 
     def _expire(self, group_id: str, member_id: str, name: str) -> None:
@@ -266,8 +266,7 @@ class ConsumerProtocol:
         is_old = elapsed_ms >= self._services.integer("group.consumer.regex.refresh.interval.ms")
         if elapsed_ms > MIN_MATCH_INTERVAL_MS and (len(known) < len(patterns) or has_new_topics or is_old):
             self._matching.add(group.group_id)
-            now = self._services.clock.monotonic()
-            self._services.timers.call_at(now, partial(self._match_patterns, group.group_id))
+            self._shard.log.deadline(partial(self._match_patterns, group.group_id)).set(0)
 
     def _match_patterns(self, group_id: str) -> None:
         self._matching.discard(group_id)

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ottla.errors import InvalidRegularExpression
+from ottla.broker.patterns import compile_pattern
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import (
     ConsumerGroupRegularExpressionKey,
     ConsumerGroupRegularExpressionValue,
 )
 
-MAX_PATTERN_MEMORY_BYTES = 8 * 1024 * 1024
 VALUE_VERSION = 0
 
 
@@ -36,20 +35,9 @@ def pattern_key(group_id: str, pattern: str) -> ConsumerGroupRegularExpressionKe
 
 def check_pattern(pattern: str) -> None:
     """Raise `InvalidRegularExpression` if the pattern is not valid RE2 or is too large."""
-    match_topics(pattern, ())
+    compile_pattern(pattern)
 
 
 def match_topics(pattern: str, topics: Iterable[str]) -> frozenset[str]:
     """Return the topics whose whole name the pattern matches. Raises `InvalidRegularExpression`."""
-    import re2  # only needed by those who subscribe this way
-
-    options = re2.Options()
-    options.log_errors = False
-    options.max_mem = MAX_PATTERN_MEMORY_BYTES
-    try:
-        compiled = re2.compile(pattern, options)
-    except re2.error as error:
-        reason = error.args[0]
-        text = reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)
-        raise InvalidRegularExpression(f"{pattern!r} is not a pattern in RE2 syntax: {text}") from None
-    return frozenset(topic for topic in topics if compiled.fullmatch(topic) is not None)
+    return frozenset(filter(compile_pattern(pattern), topics))

@@ -6,7 +6,7 @@ from functools import partial
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, PolicyViolation
 from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 
 
@@ -32,4 +32,5 @@ def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settl
 def _result(group_id: str, error: KafkaError | None) -> DeletableGroupResult:
     if error is None:
         return DeletableGroupResult(group_id=group_id)
-    return DeletableGroupResult(group_id=group_id, error_code=error.code, error_message=str(error))
+    message = error.message if isinstance(error, PolicyViolation) else None  # Kafka's own errors have no message
+    return DeletableGroupResult(group_id=group_id, error_code=error.code, error_message=message)

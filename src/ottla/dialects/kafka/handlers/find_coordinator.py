@@ -1,9 +1,7 @@
-"""FindCoordinator v0 to v6: who coordinates a group, a transactional id or a share group's partition.
+"""FindCoordinator v0 to v6: locate the coordinator of a group, a transactional id or a share partition.
 
-Groups are coordinated by the owner of their id; the topic that they live in is created when somebody first asks, and
-the answer leaves when that is durable. Nobody coordinates the others here: a sensible key is answered with
-COORDINATOR_NOT_AVAILABLE, which clients take as "not yet". Keys and key types that make no sense are refused as in
-Kafka. From v4 on a request has several keys.
+The coordinator is the leader of the key's partition in an internal topic. The first request creates that topic, and
+its response waits until the creation is durable. From v4 a request has several keys.
 """
 
 from __future__ import annotations
@@ -11,12 +9,19 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, NamedTuple
 
+from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.engine import BrokerEndpoint
-from ottla.errors import CoordinatorNotAvailable, InvalidRequest, KafkaError
-from ottla.model import parse_uuid
+from ottla.errors import (
+    CoordinatorNotAvailable,
+    GroupAuthorizationFailed,
+    InvalidRequest,
+    KafkaError,
+    TransactionalIdAuthorizationFailed,
+)
+from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC, TopicPartition, parse_uuid
 from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 
 BATCHES_FROM_VERSION: Final = 4
@@ -26,21 +31,24 @@ GROUP: Final = 0
 TRANSACTION: Final = 1
 SHARE: Final = 2
 
-NOBODY: Final = BrokerEndpoint(-1, "", -1, None)
+TOPICS: Final = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTION_TOPIC}
+
+NO_NODE: Final = BrokerEndpoint(-1, "", -1, None)
 
 
 class _Found(NamedTuple):
-    """Who coordinates, or why nobody does."""
+    """A coordinator, or the error."""
 
     endpoint: BrokerEndpoint
     error: KafkaError | None = None
 
 
 def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Settled]:
-    ticket = context.broker.create_offsets_topic() if request.key_type == GROUP else None
+    topic = TOPICS.get(request.key_type)
+    ticket = None if topic is None else context.broker.create_coordinator_topic(topic)
     if context.api_version < BATCHES_FROM_VERSION:
         found = _find(request.key_type, request.key, context)
-        return when_durable(ticket, _only(found), lambda error: _only(_Found(NOBODY, error)))
+        return when_durable(ticket, _only(found), lambda error: _only(_Found(NO_NODE, error)))
     rows = yield from map_in_steps(
         request.coordinator_keys, lambda key: _row(request.key_type, key, _find(request.key_type, key, context))
     )
@@ -48,14 +56,14 @@ def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Se
 
 
 def _refused(request: FindCoordinatorRequest, error: KafkaError) -> FindCoordinatorResponse:
-    nobody = _Found(NOBODY, error)
+    failed = _Found(NO_NODE, error)
     return FindCoordinatorResponse(
-        coordinators=[_row(request.key_type, key, nobody) for key in request.coordinator_keys]
+        coordinators=[_row(request.key_type, key, failed) for key in request.coordinator_keys]
     )
 
 
 def _only(found: _Found) -> FindCoordinatorResponse:
-    """The answer to a request for one key."""
+    """Return the response of the versions with one key."""
     return FindCoordinatorResponse(
         error_code=0 if found.error is None else found.error.code,
         error_message="NONE" if found.error is None else str(found.error),  # Kafka's name for no error
@@ -81,7 +89,7 @@ def _find(key_type: int, key: str, context: RequestContext) -> _Found:
     try:
         return _Found(_coordinator(key_type, key, context))
     except KafkaError as refusal:
-        return _Found(NOBODY, refusal)
+        return _Found(NO_NODE, refusal)
 
 
 def _coordinator(key_type: int, key: str, context: RequestContext) -> BrokerEndpoint:
@@ -89,8 +97,13 @@ def _coordinator(key_type: int, key: str, context: RequestContext) -> BrokerEndp
         raise InvalidRequest(f"There is no coordinator type {key_type}.")
     if key_type == SHARE and (context.api_version < SHARE_GROUPS_FROM_VERSION or not _is_share_key(key)):
         raise InvalidRequest("A share coordinator's key is GROUP:TOPIC-ID:PARTITION, from version 6 on.")
-    if key_type == GROUP and context.broker.groups.is_ready:
-        owner = context.broker.membership.owner(key)
+    if key_type == GROUP and not context.allows(Operation.DESCRIBE, Resource.GROUP, key):
+        raise GroupAuthorizationFailed
+    if key_type == TRANSACTION and not context.allows(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID, key):
+        raise TransactionalIdAuthorizationFailed
+    topic = TOPICS.get(key_type)
+    if topic is not None and (shards := context.broker.shards_of(topic)).partition_count:
+        owner = context.broker.membership.leader_for(TopicPartition(topic, shards.partition_of(key)))
         for endpoint in context.broker.membership.brokers(context.listener_name):
             if endpoint.node_id == owner:
                 return endpoint

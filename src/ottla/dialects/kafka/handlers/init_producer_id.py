@@ -1,39 +1,33 @@
-"""InitProducerId v0 to v5: a producer id for an idempotent producer.
+"""InitProducerId v0 to v5: give a producer its id and epoch.
 
-A null transactional id asks for nothing but an id that nobody had; what else the request says about id and epoch does
-not count then. A transactional id is checked as Kafka checks it, and then has no coordinator here.
+An idempotent producer always gets a new id. A transactional one gets the next epoch of its transactional id, which
+fences earlier producers.
 """
 
 from __future__ import annotations
 
-from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.errors import CoordinatorNotAvailable, InvalidRequest, InvalidTransactionTimeout, KafkaError
-from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.transaction_errors import compatible_code
+from ottla.errors import InvalidRequest, KafkaError
+from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
 
-def handle(request: InitProducerIdRequest, context: RequestContext) -> InitProducerIdResponse | DeferredResponse:
+def handle(request: InitProducerIdRequest, context: RequestContext) -> Steps[InitProducerIdResponse]:
     try:
-        _check_request(request, context)
-        committed = context.broker.metadata.next_producer_id()
+        producer = yield from _init(request, context)
     except KafkaError as error:
-        return _refused(error)
-    response = InitProducerIdResponse(producer_id=committed.answer, producer_epoch=0)
-    return when_durable(committed.ticket, response, _refused)
+        return InitProducerIdResponse(error_code=compatible_code(error, context), producer_epoch=NO_PRODUCER_EPOCH)
+    return InitProducerIdResponse(producer_id=producer.producer_id, producer_epoch=producer.epoch)
 
 
-def _check_request(request: InitProducerIdRequest, context: RequestContext) -> None:
-    if (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH):
+def _init(request: InitProducerIdRequest, context: RequestContext) -> Steps[ProducerIdentity]:
+    is_new = request.producer_id == NO_PRODUCER_ID
+    if is_new != (request.producer_epoch == NO_PRODUCER_EPOCH):
         raise InvalidRequest
     if request.transactional_id is None:
-        return
-    if not request.transactional_id:
-        raise InvalidRequest
-    if not 0 < request.transaction_timeout_ms <= context.broker.config.integer("transaction.max.timeout.ms"):
-        raise InvalidTransactionTimeout
-    raise CoordinatorNotAvailable
-
-
-def _refused(error: KafkaError) -> InitProducerIdResponse:
-    return InitProducerIdResponse(error_code=error.code, producer_epoch=NO_PRODUCER_EPOCH)
+        return ProducerIdentity((yield from context.broker.allocate_producer_id()), 0)
+    expected = None if is_new else ProducerIdentity(request.producer_id, request.producer_epoch)
+    coordinator = context.broker.transactions
+    return (yield from coordinator.init_producer(request.transactional_id, request.transaction_timeout_ms, expected))

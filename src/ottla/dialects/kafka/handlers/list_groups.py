@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import CoordinatorLoadInProgress
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 
 
 def handle(request: ListGroupsRequest, context: RequestContext) -> ListGroupsResponse:
+    if context.broker.groups.shards.is_loading:
+        return ListGroupsResponse(error_code=CoordinatorLoadInProgress.code)
     return ListGroupsResponse(
         groups=[
             ListedGroup(

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Topic
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
@@ -18,6 +19,7 @@ from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled, map_in_steps
 from ottla.errors import (
     KafkaError,
+    TopicAuthorizationFailed,
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
@@ -30,6 +32,7 @@ from ottla.protocol.messages.offset_commit import (
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
+from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPartition
 
 MEMBER_EPOCHS_FROM_VERSION: Final = 9
 TOPIC_IDS_FROM_VERSION: Final = 10
@@ -83,24 +86,18 @@ class _Commit:
 
     def add(self, requested: OffsetCommitRequestTopic) -> Steps[OffsetCommitResponseTopic]:
         """Collect a topic's offsets and return its response, with validation errors filled in."""
-        broker = self._context.broker
-        if self._context.api_version >= TOPIC_IDS_FROM_VERSION:
-            topic, unknown = broker.find_topic_by_id(requested.topic_id), UnknownTopicId.code
-        else:
-            topic, unknown = broker.find_topic(requested.name), UnknownTopicOrPartition.code
-        rows = yield from map_in_steps(requested.partitions, partial(self._add, topic, unknown))
+        is_by_id = self._context.api_version >= TOPIC_IDS_FROM_VERSION
+        topic = find_topic(self._context, requested.topic_id if is_by_id else requested.name)
+        rows = yield from map_in_steps(requested.partitions, partial(self._add, topic))
         return OffsetCommitResponseTopic(name=requested.name, topic_id=requested.topic_id, partitions=rows)
 
-    def _add(
-        self, topic: Topic | None, unknown: int, requested: OffsetCommitRequestPartition
-    ) -> OffsetCommitResponsePartition:
+    def _add(self, topic: Topic | KafkaError, requested: OffsetCommitRequestPartition) -> OffsetCommitResponsePartition:
         row = OffsetCommitResponsePartition(partition_index=requested.partition_index)
-        if topic is None:
-            row.error_code = unknown
-        elif not 0 <= requested.partition_index < len(topic.partitions):
-            row.error_code = UnknownTopicOrPartition.code
+        offset = offset_to_commit(topic, requested)
+        if isinstance(offset, KafkaError):
+            row.error_code = offset.code
         else:
-            self.offsets.append(_offset(topic.name, topic.topic_id, requested))
+            self.offsets.append(offset)
             self._rows.append(row)
             self._left += 1
         return row
@@ -122,11 +119,28 @@ class _Commit:
         return self._deferred
 
 
-def _offset(topic: str, topic_id: bytes, requested: OffsetCommitRequestPartition) -> OffsetToCommit:
+def find_topic(context: RequestContext, name_or_id: str | bytes) -> Topic | KafkaError:
+    """Return the topic whose offsets are committed, or the error for all of its partitions."""
+    name = name_or_id if isinstance(name_or_id, str) else context.broker.topic_name(name_or_id)
+    if name is None:
+        return UnknownTopicId()
+    if not context.allows(Operation.READ, Resource.TOPIC, name):
+        return TopicAuthorizationFailed()
+    return context.broker.find_topic(name) or UnknownTopicOrPartition()
+
+
+def offset_to_commit(
+    topic: Topic | KafkaError, requested: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
+) -> OffsetToCommit | KafkaError:
+    """Return a requested offset, or the error for its partition."""
+    if isinstance(topic, KafkaError):
+        return topic
+    if not 0 <= requested.partition_index < len(topic.partitions):
+        return UnknownTopicOrPartition()
     return OffsetToCommit(
-        TopicPartition(topic, requested.partition_index),
+        TopicPartition(topic.name, requested.partition_index),
         requested.committed_offset,
         requested.committed_leader_epoch,
         requested.committed_metadata or "",
-        topic_id,
+        topic.topic_id,
     )

@@ -5,7 +5,8 @@ first failure:
 
 1. The request: transactional batches need a transactional id.
 2. Each partition: it is authorized, exists and has exactly one batch in the current format.
-3. The acks value, then internal topics, then the log's validation (`Broker.append`).
+3. The acks value, then internal topics, then the transaction (`produce_transactional`).
+4. The log's validation (`Broker.append`).
 
 With acks=0 there is no response, and an error closes the connection. Under `ottla.flush.policy=fsync`, both acks=1 and
 acks=all wait for the flush. A partition that is listed twice is appended once (`produce_duplicates`).
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from ottla.acls import Operation, Resource
 from ottla.broker.broker import Topic
@@ -28,6 +29,7 @@ from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Set
 from ottla.engine import Ticket
 from ottla.errors import (
     CorruptMessage,
+    InvalidProducerIdMapping,
     InvalidRecord,
     InvalidRequiredAcks,
     InvalidTopicException,
@@ -35,12 +37,12 @@ from ottla.errors import (
     KafkaError,
     KafkaStorageError,
     MessageTooLarge,
+    NotEnoughReplicas,
     NotLeaderOrFollower,
     PolicyViolation,
     RecordListTooLarge,
     RecordValidationFailed,
     TopicAuthorizationFailed,
-    TransactionAbortable,
     TransactionalIdAuthorizationFailed,
     UnknownTopicId,
     UnknownTopicOrPartition,
@@ -62,10 +64,11 @@ from ottla.protocol.messages.produce import (
 )
 from ottla.records.validation import check_request, has_transactional_batch
 
+if TYPE_CHECKING:
+    from ottla.dialects.kafka.handlers.produce_transactional import TransactionalBatches
+
 TOPIC_IDS_FROM_VERSION: Final = 13
 ZSTD_FROM_VERSION: Final = 7
-ABORTABLE_FROM_VERSION: Final = 11
-"""From this version, clients understand TRANSACTION_ABORTABLE (KIP-890)."""
 
 ACKS_NONE: Final = 0
 ACKS_LEADER: Final = 1
@@ -89,6 +92,8 @@ WITHOUT_LOG_START: Final = (
 
 WITH_MESSAGE: Final = (PolicyViolation, UnsupportedForMessageFormat)
 """Errors that Kafka never returns for Produce, so they include an explanation."""
+VERIFICATION_ERRORS: Final = (InvalidTxnState, NotEnoughReplicas)
+"""Errors that stand in for a failed verification, so Kafka explains them."""
 
 
 def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[Settled]:
@@ -104,10 +109,21 @@ def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[
         for topic in topics:
             merger.add(topic, topic.partition_data)
         topics = merger.topics()
+    if produce.transaction is not None:
+        _copy_records(request.topic_data)
+        return produce.run_transaction(topics)
     for topic in topics:
         if topic.partition_data:
             produce.add(topic, [produce.append(topic, data) for data in topic.partition_data])
     return produce.finish()
+
+
+def _copy_records(topics: list[TopicProduceData]) -> None:
+    """Detach the batches from the receive buffer, which is reused while the request waits."""
+    for topic in topics:
+        for data in topic.partition_data:
+            if data.records is not None:
+                data.records = memoryview(bytearray(cast(memoryview, data.records)))
 
 
 def _has_duplicates(topics: list[TopicProduceData]) -> bool:
@@ -127,20 +143,20 @@ class _Produce:
     __slots__ = (
         "_acks",
         "_context",
-        "_has_transactional_id",
-        "_is_transactional",
         "_merger",
         "_refusal",
         "_response",
+        "_transactional_id",
         "_unflushed",
+        "transaction",
     )
 
     def __init__(self, request: ProduceRequest, context: RequestContext) -> None:
         self._acks = request.acks
         self._context = context
-        self._has_transactional_id = request.transactional_id is not None
+        self._transactional_id = request.transactional_id
         self._refusal: KafkaError | None = None
-        self._is_transactional = False
+        self.transaction: TransactionalBatches | None = None
         self._unflushed: list[tuple[PartitionProduceResponse, Ticket]] = []
         self._response = new_produce_response()
         self._merger: DuplicateMerger | None = None
@@ -153,11 +169,50 @@ class _Produce:
         try:
             for data in partitions:
                 if data.records is not None and has_transactional_batch(cast(memoryview, data.records)):
-                    self._is_transactional = True
+                    self._begin_transaction()
                     return False
         except KafkaError as error:
             self._refusal = error
         return self._refusal is None
+
+    def _begin_transaction(self) -> None:
+        from ottla.dialects.kafka.handlers.produce_transactional import TransactionalBatches
+
+        transactional_id = self._transactional_id
+        if transactional_id is None or not self._context.allows(
+            Operation.WRITE, Resource.TRANSACTIONAL_ID, transactional_id
+        ):
+            raise TransactionalIdAuthorizationFailed
+        self.transaction = TransactionalBatches(transactional_id, self._context)
+
+    def run_transaction(self, topics: list[TopicProduceData]) -> Steps[Settled]:
+        """Verify the partitions that have transactional batches, then append."""
+        transaction = self.transaction
+        assert transaction is not None
+        for topic, chunk in _chunks(topics):
+            for data in chunk:
+                self._enlist(transaction, topic, data)
+            if self._context.is_long:
+                yield
+        append = self._append_in_steps(topics)
+        return (yield from (transaction.verify_then(append) if self._refusal is None else append))
+
+    def _enlist(self, transaction: TransactionalBatches, topic: TopicProduceData, data: PartitionProduceData) -> None:
+        """Include a batch in the verification, unless an earlier check rejects it."""
+        records = cast("memoryview | None", data.records)
+        try:
+            found = _find_topic(topic, self._context)
+            partition = found.partition(data.index)
+            if (
+                records is not None
+                and _refusal(found, self._acks, self._context) is None
+                and _is_transactional(records, self._context)
+            ):
+                transaction.add(partition.topic_partition, records)
+        except InvalidProducerIdMapping as error:
+            self._refusal = error
+        except KafkaError:
+            pass  # reported when the partition is appended
 
     def merge(self) -> DuplicateMerger:
         """Start merging duplicate topics and partitions."""
@@ -171,11 +226,9 @@ class _Produce:
         return result if malformed is None else self._append(topic, malformed)
 
     def _append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
-        if self._refusal is None and self._is_transactional and not self._has_transactional_id:
-            self._refusal = TransactionalIdAuthorizationFailed()
         if self._refusal is not None:
             return _request_error(data.index, self._refusal)
-        return _append(topic, data, self._acks, self._context, self._unflushed, is_transactional=self._is_transactional)
+        return _append(topic, data, self._acks, self._context, self._unflushed, transaction=self.transaction)
 
     def add(self, topic: TopicProduceData, partitions: list[PartitionProduceResponse]) -> None:
         self._response.responses.append(
@@ -192,11 +245,17 @@ class _Produce:
         for topic, chunk in _chunks(request.topic_data):
             merger.add(topic, chunk)
             yield
-        for topic in merger.topics():
+        if self.transaction is not None:
+            return (yield from self.run_transaction(merger.topics()))
+        return (yield from self._append_in_steps(merger.topics()))
+
+    def _append_in_steps(self, topics: list[TopicProduceData]) -> Steps[Settled]:
+        for topic in topics:
             partitions: list[PartitionProduceResponse] = []
             for data in topic.partition_data:
                 partitions.append(self.append(topic, data))
-                yield
+                if self._context.is_long:
+                    yield
             if partitions:
                 self.add(topic, partitions)
         return self.finish()
@@ -226,7 +285,7 @@ def _append(
     context: RequestContext,
     unflushed: list[tuple[PartitionProduceResponse, Ticket]],
     *,
-    is_transactional: bool,
+    transaction: TransactionalBatches | None,
 ) -> PartitionProduceResponse:
     """Append one partition's records and return its response, adding it to `unflushed` if it must wait."""
     records = cast("memoryview | None", data.records)
@@ -238,7 +297,9 @@ def _append(
         partition = found.partition(data.index)
         if records is None:
             raise InvalidRecord
-        refusal = _refusal(found, acks, context, is_transactional=is_transactional)
+        refusal = _refusal(found, acks, context)
+        if transaction is not None and refusal is None and _is_transactional(records, context):
+            refusal = transaction.rejection(partition.topic_partition)
         if refusal is not None:
             check_request(records, is_zstd_allowed)
             raise refusal
@@ -257,18 +318,20 @@ def _append(
     return result
 
 
+def _is_transactional(records: memoryview, context: RequestContext) -> bool:
+    return is_well_formed(records, _is_zstd_allowed(context)) and has_transactional_batch(records)
+
+
 def _is_zstd_allowed(context: RequestContext) -> bool:
     return context.api_version >= ZSTD_FROM_VERSION
 
 
-def _refusal(topic: Topic, acks: int, context: RequestContext, *, is_transactional: bool) -> KafkaError | None:
+def _refusal(topic: Topic, acks: int, context: RequestContext) -> KafkaError | None:
     """Return the error that applies to an existing topic regardless of the records, if any."""
     if acks not in VALID_ACKS:
         return InvalidRequiredAcks()
     if topic.is_internal and context.client_id != ADMIN_CLIENT_ID:
         return InvalidTopicException()
-    if is_transactional:
-        return InvalidTxnState() if context.api_version < ABORTABLE_FROM_VERSION else TransactionAbortable()
     return None
 
 
@@ -301,7 +364,7 @@ def _partition_error(index: int, error: KafkaError, rejected_by: Partition | Non
             BatchIndexAndErrorMessage(batch_index=batch_index, batch_index_error_message=text)
             for batch_index, text in error.record_errors
         ]
-    elif isinstance(error, WITH_MESSAGE):
+    elif isinstance(error, WITH_MESSAGE) or (rejected_by is None and isinstance(error, VERIFICATION_ERRORS)):
         result.error_message = error.message
     return result
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ottla.broker.groups.deadlines import Deadline
+from ottla.broker.runtime.deadlines import Deadline
 from ottla.clock import Timers
 from ottla.testing.clock import ManualClock
 

@@ -19,7 +19,7 @@ TOLERATED_LAG_SECONDS: Final = 0.05
 class Deadline:
     """Calls `expire` once when the deadline passes, unless it is cancelled."""
 
-    __slots__ = ("_at", "_clock", "_expire", "_grace", "_timer", "_timers")
+    __slots__ = ("__weakref__", "_at", "_clock", "_expire", "_grace", "_timer", "_timers")
 
     def __init__(self, timers: Timers, clock: Clock, expire: Callable[[], None]) -> None:
         self._timers = timers

@@ -1,0 +1,328 @@
+"""The runtime shared by all coordinators: one state machine per partition of an internal topic.
+
+`ShardSet` maps keys to shards, and loads and unloads them as leadership changes. Every load creates a new state machine
+with a new `ShardLog`, which is valid for one leader epoch. The state machine appends, waits and sets timers only
+through that log, so unloading stops all of its activity and no state survives into the next epoch.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Generic, Protocol, TypeVar
+from weakref import WeakSet
+
+from ottla.broker.runtime.deadlines import Deadline
+from ottla.broker.runtime.time_slices import Steps, TimeSlices, at_once
+from ottla.broker.runtime.waiting import Promise
+from ottla.clock import Clock, Timers
+from ottla.engine import CoordinatorStore, Shard, StateBatch, StateRecord, Ticket
+from ottla.errors import (
+    CoordinatorLoadInProgress,
+    KafkaError,
+    KafkaStorageError,
+    NotCoordinator,
+    NotLeaderOrFollower,
+    UnknownTopicOrPartition,
+)
+from ottla.model import ProducerIdentity, TxnMarker
+from ottla.protocol.primitives import DecodeError
+from ottla.records.hashing import coordinator_partition
+
+_log = logging.getLogger(__name__)
+
+RECORDS_PER_STEP: Final = 256
+"""How many records a shard processes between yields."""
+
+T = TypeVar("T")
+Done = Callable[[KafkaError | None], None]
+
+
+@dataclass(frozen=True, slots=True)
+class ShardServices:
+    """What the shard runtime needs from the broker."""
+
+    store: CoordinatorStore
+    timers: Timers
+    clock: Clock
+    time_slices: TimeSlices
+    prepare_append: Callable[[Shard], None]
+    """Called before each append. Raises if this broker cannot write to the partition."""
+
+
+class ShardLog:
+    """A state machine's access to its partition during one leader epoch."""
+
+    def __init__(self, shard: Shard, epoch: int, services: ShardServices, on_failure: Callable[[], None]) -> None:
+        """`on_failure` is called when an append will never be durable; it must close this log."""
+        self.shard = shard
+        self.epoch = epoch
+        self.is_open = True
+        self._services = services
+        self._on_failure = on_failure
+        self._pending: Ticket | None = None  # the last append, until it is durable
+        self._waiters: deque[tuple[Ticket, Done]] = deque()
+        self._calls: set[Promise[Any]] = set()
+        self._deadlines: WeakSet[Deadline] = WeakSet()
+
+    def __str__(self) -> str:
+        return f"{self.shard.topic}-{self.shard.partition}"
+
+    def check_open(self) -> None:
+        """Raise `NotCoordinator` if the shard was unloaded."""
+        if not self.is_open:
+            raise NotCoordinator
+
+    def read(self, apply: Callable[[StateBatch], None]) -> Steps[None]:
+        """Pass every stored batch to `apply`, in order. Raises `KafkaStorageError`."""
+        count = 0
+        for batch in self._services.store.load(self.shard):
+            apply(batch)
+            count += len(batch.records) or 1
+            if count >= RECORDS_PER_STEP:
+                count = 0
+                yield
+
+    def append(self, records: Sequence[StateRecord]) -> int:
+        """Append records as one batch and return the first one's offset.
+
+        Raises:
+            NotCoordinator: The shard was unloaded or its partition is not writable. Nothing was appended.
+            RecordListTooLarge: The batch exceeds the segment size.
+        """
+        return self._write(partial(self._services.store.append, self.shard, records, self.epoch))
+
+    def append_transactional(self, records: Sequence[StateRecord], producer: ProducerIdentity) -> int:
+        """Like `append`, within a transaction. Also raises `InvalidProducerEpoch`."""
+        store = self._services.store
+        return self._write(partial(store.append_transactional, self.shard, records, self.epoch, producer))
+
+    def append_marker(self, marker: TxnMarker) -> None:
+        """End a transaction. Raises `NotCoordinator`, `InvalidProducerEpoch` or `TransactionCoordinatorFenced`."""
+        self._write(partial(self._services.store.append_marker, self.shard, marker, self.epoch))
+
+    def _write(self, append: Callable[[], Ticket]) -> int:
+        self.check_open()
+        try:
+            self._services.prepare_append(self.shard)
+            ticket = append()
+        except (KafkaStorageError, NotLeaderOrFollower, UnknownTopicOrPartition) as error:
+            raise NotCoordinator from error
+        if not ticket.is_durable:
+            self._pending = ticket
+            ticket.on_done(partial(self._on_settled, ticket))
+        return ticket.base_offset
+
+    def _on_settled(self, ticket: Ticket) -> None:
+        if not self.is_open:
+            return
+        if ticket.error is not None:  # the state in memory is now ahead of the log
+            _log.warning("unloading %s after a failed append: %s", self, ticket.error)
+            self._on_failure()
+            return
+        if self._pending is ticket:
+            self._pending = None
+        while self._waiters and self._waiters[0][0].is_durable:
+            _, done = self._waiters.popleft()
+            done(None)
+
+    def when_durable(self, done: Done) -> None:
+        """Call `done` once all appends so far are durable (possibly at once), or with `NotCoordinator`."""
+        if not self.is_open:
+            done(NotCoordinator())
+        elif self._pending is None:
+            done(None)
+        else:
+            self._waiters.append((self._pending, done))
+
+    def wait_durable(self) -> Steps[None]:
+        """Wait until all appends so far are durable. Raises `NotCoordinator`."""
+        if self._pending is not None:
+            settled: Promise[KafkaError | None] = Promise()
+            self.when_durable(settled.resolve)
+            yield from settled.wait()
+        self.check_open()
+
+    def wait(self, reply: Promise[T | None], timeout_ms: int) -> Steps[T | None]:
+        """Wait for a reply, such as a peer's; return None on timeout. Raises `NotCoordinator` on unload."""
+        self.check_open()
+        self._calls.add(reply)
+        deadline = self._services.clock.monotonic() + timeout_ms / 1000
+        value = yield from reply.wait_until(self._services.timers, deadline, None)
+        self._calls.discard(reply)
+        self.check_open()
+        return value
+
+    def sleep(self, milliseconds: int) -> Steps[None]:
+        """Wait for a time. Raises `NotCoordinator` on unload."""
+        yield from self.wait(Promise[None](), milliseconds)
+
+    def deadline(self, expire: Callable[[], None]) -> Deadline:
+        """Return an unarmed deadline that never fires after the shard is unloaded."""
+        deadline = Deadline(self._services.timers, self._services.clock, lambda: expire() if self.is_open else None)
+        self._deadlines.add(deadline)
+        return deadline
+
+    def spawn(self, steps: Steps[None]) -> None:
+        """Run background steps until they end or the shard is unloaded. Failures are logged."""
+        self._services.time_slices.run(self._while_open(steps), lambda _: None, self._log_failure)
+
+    def _while_open(self, steps: Steps[None]) -> Steps[None]:
+        for wait in steps:
+            yield wait
+            if wait is None:  # after a wait, the steps clean up and raise by themselves
+                self.check_open()
+
+    def _log_failure(self, error: Exception) -> None:
+        if self.is_open:
+            _log.error("a background task of %s failed", self, exc_info=error)
+
+    def close(self) -> None:
+        """Cancel all timers and fail all waiters with `NotCoordinator`."""
+        self.is_open = False
+        for deadline in list(self._deadlines):
+            deadline.cancel()
+        while self._waiters:
+            _, done = self._waiters.popleft()
+            done(NotCoordinator())
+        while self._calls:
+            self._calls.pop().resolve(None)
+
+
+class ShardState(Protocol):
+    """The state machine of one shard."""
+
+    def load(self) -> Steps[None]:
+        """Replay the log and start timers. Raises `KafkaStorageError` or `DecodeError` if it is unreadable."""
+
+    def close(self) -> None:
+        """Release the state and fail requests that wait outside the `ShardLog`, which is already closed."""
+
+
+StateT = TypeVar("StateT", bound=ShardState)
+
+
+class ShardSet(Generic[StateT]):
+    """The shards of one internal topic that this broker coordinates."""
+
+    def __init__(
+        self,
+        topic: str,
+        services: ShardServices,
+        create: Callable[[ShardLog], StateT],
+        on_takeover: Callable[[StateT], Steps[None]] | None = None,
+    ) -> None:
+        """`on_takeover` runs at the end of `load`, to catch up with events that the unloaded shard missed."""
+        self.topic = topic
+        self.partition_count = 0
+        """Zero until the topic exists. Partitions that it gains later are not used."""
+        self._services = services
+        self._create = create
+        self._on_takeover = on_takeover
+        self._logs: dict[int, ShardLog] = {}  # loading or loaded
+        self._loaded: dict[int, StateT] = {}
+        self._unreadable: set[int] = set()
+
+    def open(self, partition_count: int) -> None:
+        """Note that the topic exists, without loading any shard."""
+        self.partition_count = self.partition_count or partition_count
+
+    def load(self, partition: int, epoch: int) -> None:
+        """Start loading a shard in time slices, unless it is already held at this leader epoch or a later one."""
+        current = self._logs.get(partition)
+        if current is None or current.epoch < epoch:
+            self.unload(partition)
+            log = self._open_log(partition, epoch)
+            log.spawn(self._load(log, is_takeover=True))
+
+    def load_all(self, epochs: Sequence[int]) -> None:
+        """Open the topic and load every shard before returning, as a single broker does. Idempotent."""
+        if self.partition_count:
+            return
+        self.open(len(epochs))
+        with _collector_paused():
+            for partition, epoch in enumerate(epochs):
+                at_once(self._load(self._open_log(partition, epoch), is_takeover=False))
+
+    def _open_log(self, partition: int, epoch: int) -> ShardLog:
+        log = ShardLog(Shard(self.topic, partition), epoch, self._services, partial(self.unload, partition))
+        self._logs[partition] = log
+        return log
+
+    def _load(self, log: ShardLog, *, is_takeover: bool) -> Steps[None]:
+        partition = log.shard.partition
+        state = self._create(log)
+        try:
+            yield from state.load()
+        except (KafkaStorageError, DecodeError) as error:
+            reason = f"{log} cannot be loaded: {error}" if isinstance(error, DecodeError) else error
+            _log.error("%s. Its keys have no coordinator until it is repaired; other partitions are served", reason)
+            self.unload(partition)
+            self._unreadable.add(partition)
+            return
+        if is_takeover and self._on_takeover is not None:
+            yield from self._on_takeover(state)
+        log.check_open()
+        self._loaded[partition] = state
+
+    def unload(self, partition: int) -> None:
+        """Discard a shard, loaded or loading. Its waiting requests fail with `NotCoordinator`."""
+        self._unreadable.discard(partition)
+        log, state = self._logs.pop(partition, None), self._loaded.pop(partition, None)
+        if log is not None:
+            log.close()
+        if state is not None:
+            state.close()
+
+    def close(self) -> None:
+        """Unload all shards, because the broker is stopping or the topic was deleted."""
+        self.partition_count = 0
+        for partition in [*self._logs, *self._unreadable]:
+            self.unload(partition)
+
+    def partition_of(self, key: str) -> int:
+        """Return the partition that owns a key. Raises `NotCoordinator` if the topic does not exist."""
+        if not self.partition_count:
+            raise NotCoordinator
+        return coordinator_partition(key, self.partition_count)
+
+    def for_key(self, key: str) -> StateT:
+        """Return the shard that owns a key. Raises as `get`."""
+        return self.get(self.partition_of(key))
+
+    def get(self, partition: int) -> StateT:
+        """Return a loaded shard. Raises `CoordinatorLoadInProgress` or `NotCoordinator`."""
+        state = self._loaded.get(partition)
+        if state is not None:
+            return state
+        if partition in self._logs:
+            raise CoordinatorLoadInProgress
+        if partition in self._unreadable:
+            raise NotCoordinator(f"{self.topic}-{partition} could not be loaded: see the broker's log")
+        raise NotCoordinator
+
+    def loaded(self) -> list[StateT]:
+        """Return the loaded shards."""
+        return list(self._loaded.values())
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether a shard is still loading, so that a listing would be incomplete."""
+        return len(self._logs) > len(self._loaded)
+
+
+@contextmanager
+def _collector_paused() -> Iterator[None]:
+    """Pause the garbage collector: scanning the long-lived objects of a load would double its time."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

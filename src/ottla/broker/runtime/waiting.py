@@ -1,0 +1,61 @@
+"""Waiting inside `Steps`, for a ticket or for a callback.
+
+Other requests run during a wait, so state that was read before it must be read again after it, and views of a
+receive buffer must be copied first. If the result is already available, nothing is yielded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Generic, TypeVar
+
+from ottla.broker.runtime.time_slices import Steps
+from ottla.clock import Timers
+from ottla.engine import Ticket
+
+T = TypeVar("T")
+
+
+def wait_for(ticket: Ticket | None) -> Steps[None]:
+    """Wait until `ticket`, if any, is durable. Raises its error if it fails."""
+    while ticket is not None and not ticket.is_durable:
+        if ticket.error is not None:
+            raise ticket.error.with_traceback(None)  # a failed log reuses one exception
+        yield ticket.on_done
+
+
+class Promise(Generic[T]):
+    """A value that arrives by callback, for one waiter. Pass `resolve` as the callback and `yield from wait()`."""
+
+    __slots__ = ("_is_resolved", "_resume", "_value")
+    _value: T
+
+    def __init__(self) -> None:
+        self._is_resolved = False
+        self._resume: Callable[[], None] | None = None
+
+    def resolve(self, value: T) -> None:
+        """Set the value and resume the waiter. Later calls are ignored, so duplicate replies are harmless."""
+        if not self._is_resolved:
+            self._is_resolved = True
+            self._value = value
+            resume, self._resume = self._resume, None
+            if resume is not None:
+                resume()
+
+    def wait(self) -> Steps[T]:
+        """Wait for the value."""
+        while not self._is_resolved:
+            yield self._subscribe
+        return self._value
+
+    def wait_until(self, timers: Timers, deadline: float, default: T) -> Steps[T]:
+        """Wait for the value, or return `default` at `deadline` (monotonic seconds)."""
+        timer = timers.call_at(deadline, partial(self.resolve, default))
+        value = yield from self.wait()
+        timer.cancel()
+        return value
+
+    def _subscribe(self, resume: Callable[[], None]) -> None:
+        self._resume = resume

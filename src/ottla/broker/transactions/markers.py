@@ -1,0 +1,46 @@
+"""Deliver a prepared transaction's markers, retrying until every partition has one."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, PartitionErrors, Peers
+from ottla.broker.runtime.shards import ShardLog
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import Promise
+from ottla.broker.transactions.state import Status, Transaction
+from ottla.errors import InvalidProducerEpoch, UnknownTopicOrPartition, UnsupportedForMessageFormat
+from ottla.model import TxnMarker
+
+_log = logging.getLogger(__name__)
+
+FIRST_BACKOFF_MS: Final = 20
+MAX_BACKOFF_MS: Final = 1_000
+
+NEEDS_NO_MARKER: Final = (UnknownTopicOrPartition, UnsupportedForMessageFormat, InvalidProducerEpoch)
+"""The partition was deleted, cannot store transactions, or has already seen a later epoch of the producer."""
+
+
+def send_markers(log: ShardLog, peers: Peers, prepared: Transaction) -> Steps[None]:
+    """Return once all markers are durable. Raises `NotCoordinator` if the shard is unloaded first."""
+    marker = TxnMarker(prepared.producer, prepared.status is Status.PREPARE_COMMIT, log.epoch, prepared.version)
+    remaining = sorted(prepared.partitions)
+    backoff_ms = FIRST_BACKOFF_MS
+    while remaining:
+        reply: Promise[PartitionErrors | None] = Promise()
+        peers.write_txn_markers(marker, remaining, reply.resolve)
+        errors = yield from log.wait(reply, PEER_TIMEOUT_MS)
+        if errors is None:
+            continue
+        remaining = [partition for partition, error in errors.items() if not isinstance(error, NEEDS_NO_MARKER)]
+        if not remaining:
+            return
+        if backoff_ms < MAX_BACKOFF_MS <= 2 * backoff_ms:  # once, and not for a brief leader change
+            _log.warning(
+                "failed to write a transaction marker; retrying until it succeeds: %s",
+                errors[remaining[0]],
+                extra={"partition": str(remaining[0]), "producer_id": prepared.producer_id},
+            )
+        yield from log.sleep(backoff_ms)
+        backoff_ms = min(2 * backoff_ms, MAX_BACKOFF_MS)

@@ -1,0 +1,207 @@
+"""`TransactionShard`: the transactional ids of one `__transaction_state` partition.
+
+A transaction ends in three stages, each durable before the next starts: the prepare record, the markers, and the
+completion record. The prepare record decides the outcome, so loading resumes every prepared transaction.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardLog
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import Promise
+from ottla.broker.transactions import transitions
+from ottla.broker.transactions.markers import MAX_BACKOFF_MS, send_markers
+from ottla.broker.transactions.state import (
+    ACTIVE,
+    PREPARED,
+    Status,
+    Transaction,
+    decode_transaction,
+    encode_transaction,
+    tombstone,
+)
+from ottla.broker.transactions.transitions import Context, ProducerIdNeeded
+from ottla.clock import Clock
+from ottla.config.current_config import CurrentConfig
+from ottla.engine import StateBatch
+from ottla.errors import CoordinatorNotAvailable, KafkaError, KafkaStorageError, NotCoordinator
+from ottla.protocol.primitives import DecodeError
+
+_log = logging.getLogger(__name__)
+
+COMPLETION_WAIT_MS: Final = 1_000
+"""How long a request waits for markers. Waiting is faster than CONCURRENT_TRANSACTIONS and the client's backoff."""
+
+Transition = Callable[[Transaction | None, Context], Transaction]
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionServices:
+    """The dependencies of the transaction coordinator."""
+
+    clock: Clock
+    settings: CurrentConfig
+    metadata: MetadataView
+    peers: Peers
+    allocate_producer_id: Callable[[], Steps[int]]
+    is_read_only: bool = False
+
+    @property
+    def feature_level(self) -> int:
+        return self.metadata.features.get("transaction.version", 0)
+
+    def integer(self, setting: str) -> int:
+        """Return the current value of a broker setting."""
+        return self.settings.values.integer(setting)
+
+
+class TransactionShard:
+    """Stores transitions, completes prepared transactions, and enforces timeouts."""
+
+    def __init__(self, log: ShardLog, services: TransactionServices) -> None:
+        self.log = log
+        self.transactions: dict[str, Transaction] = {}
+        self._services = services
+        self._ongoing: set[str] = set()
+        self._completing: dict[str, list[Promise[None]]] = {}  # prepared ids, with the requests that wait for them
+        self._timeout_check = log.deadline(lambda: log.spawn(self._abort_timed_out()))
+        self._expiry_check = log.deadline(lambda: log.spawn(self._expire_ids()))
+
+    def load(self) -> Steps[None]:
+        """Decode the newest record of each id, then resume its transaction."""
+        newest: dict[bytes, bytes] = {}
+        yield from self.log.read(partial(_keep_newest, newest))
+        for count, (key, value) in enumerate(newest.items(), 1):
+            if (decoded := decode_transaction(key, value)) is not None:
+                transactional_id, transaction = decoded
+                self.transactions[transactional_id] = transaction
+            if count % RECORDS_PER_STEP == 0:
+                yield
+        if self._services.is_read_only:
+            return
+        self._schedule_expiry()
+        for transactional_id in [key for key, one in self.transactions.items() if one.status in ACTIVE]:
+            self._track(transactional_id)
+            yield
+
+    def close(self) -> None:
+        self.transactions.clear()
+
+    def apply(self, transactional_id: str, transition: Transition) -> Steps[Transaction]:
+        """Run a transition and return the new state once it is durable. Raises its error, or `NotCoordinator`."""
+        yield from self.wait_for_completion(transactional_id)
+        try:
+            transaction = yield from self._decide(transactional_id, transition)
+        except KafkaError:
+            yield from self.log.wait_durable()  # a rejection also reveals state that a crash could undo
+            raise
+        yield from self.log.wait_durable()
+        return transaction
+
+    def wait_for_completion(self, transactional_id: str) -> Steps[None]:
+        """Wait a limited time for a prepared transaction to complete. Raises `NotCoordinator`."""
+        waiters = self._completing.get(transactional_id)
+        if waiters is not None:
+            completed: Promise[None] = Promise()
+            waiters.append(completed)
+            yield from self.log.wait(completed, COMPLETION_WAIT_MS)
+            waiters.remove(completed)
+
+    def _decide(self, transactional_id: str, transition: Transition) -> Steps[Transaction]:
+        services = self._services
+        allocated_id = None
+        while True:
+            current = self.transactions.get(transactional_id)
+            try:
+                result = transition(current, Context(services.clock.wall_ms(), services.feature_level, allocated_id))
+            except ProducerIdNeeded:
+                allocated_id = yield from self._allocate_producer_id()
+                continue
+            if result is not current:
+                self._store(transactional_id, result)
+            return result
+
+    def _allocate_producer_id(self) -> Steps[int]:
+        try:
+            return (yield from self._services.allocate_producer_id())
+        except KafkaStorageError as error:
+            raise CoordinatorNotAvailable from error
+
+    def _store(self, transactional_id: str, transaction: Transaction) -> None:
+        self.log.append([encode_transaction(transactional_id, transaction, self._services.feature_level)])
+        self.transactions[transactional_id] = transaction
+        self._track(transactional_id)
+
+    def _track(self, transactional_id: str) -> None:
+        """Start the background work that an id's new state needs."""
+        transaction = self.transactions[transactional_id]
+        if transaction.status is Status.ONGOING:
+            self._ongoing.add(transactional_id)
+            self._schedule_timeout_check()
+        elif transaction.status in PREPARED:
+            self._ongoing.discard(transactional_id)
+            self._completing[transactional_id] = []
+            self.log.spawn(self._complete(transactional_id, transaction))
+
+    def _complete(self, transactional_id: str, prepared: Transaction) -> Steps[None]:
+        yield from self.log.wait_durable()
+        yield from send_markers(self.log, self._services.peers, prepared)
+        while True:
+            try:
+                self._store(transactional_id, transitions.complete(prepared, self._services.clock.wall_ms()))
+                break
+            except NotCoordinator:  # a full disk may recover; `sleep` raises if the shard was unloaded
+                yield from self.log.sleep(MAX_BACKOFF_MS)
+        for waiter in list(self._completing.pop(transactional_id)):
+            waiter.resolve(None)
+
+    def _schedule_timeout_check(self) -> None:
+        if self._ongoing and not self._timeout_check.is_set:
+            interval_ms = self._services.integer("transaction.abort.timed.out.transaction.cleanup.interval.ms")
+            self._timeout_check.set(interval_ms)
+
+    def _abort_timed_out(self) -> Steps[None]:
+        self._schedule_timeout_check()
+        now_ms = self._services.clock.wall_ms()
+        timed_out = [key for key in self._ongoing if transitions.is_timed_out(self.transactions[key], now_ms)]
+        for transactional_id in sorted(timed_out):
+            _log.info("aborting a timed-out transaction", extra={"transactional_id": transactional_id})
+            yield from self._decide(transactional_id, transitions.abort_if_timed_out)
+            yield
+
+    def _schedule_expiry(self) -> None:
+        self._expiry_check.set(self._services.integer("transaction.remove.expired.transaction.cleanup.interval.ms"))
+
+    def _expire_ids(self) -> Steps[None]:
+        self._schedule_expiry()
+        cutoff_ms = self._services.clock.wall_ms() - self._services.integer("transactional.id.expiration.ms")
+        candidates = list(self.transactions)
+        for start in range(0, len(candidates), RECORDS_PER_STEP):
+            expired = [
+                key
+                for key in candidates[start : start + RECORDS_PER_STEP]
+                if (one := self.transactions.get(key)) and one.status not in ACTIVE and one.updated_ms <= cutoff_ms
+            ]
+            if expired:
+                self.log.append([tombstone(key) for key in expired])
+                for key in expired:
+                    del self.transactions[key]
+            yield
+
+
+def _keep_newest(newest: dict[bytes, bytes], batch: StateBatch) -> None:
+    for key, value in batch.records:
+        if key is None:
+            raise DecodeError(f"a record in the batch at offset {batch.base_offset} has no key")
+        if value is None:
+            newest.pop(key, None)
+        else:
+            newest[key] = value

@@ -1,0 +1,113 @@
+"""The shard runtime: loading in steps, unloading, and steps that wait."""
+
+import pytest
+
+from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardSet
+from ottla.broker.runtime.waiting import Promise, wait_for
+from ottla.clock import Timers
+from ottla.engine import Shard, StateBatch, StateRecord
+from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
+from tests.broker.groups.harness import Bench, MemoryShards, shard_services
+from tests.broker.metadata.harness import new_ticket
+from tests.support.turns import BusyClock
+
+RECORD = StateRecord(b"key", b"value")
+
+
+class Batches:
+    def __init__(self, log):
+        self.log = log
+        self.seen = []
+
+    def load(self):
+        return self.log.read(self.seen.append)
+
+    def close(self):
+        self.seen.clear()
+
+
+class Runtime:
+    def __init__(self, batches=0):
+        self.store, self.timers, self.clock = MemoryShards(), Timers(), BusyClock()
+        self.store.is_slow = True
+        self.store.batches[Shard("state", 0)] = [StateBatch(offset, 0, [RECORD]) for offset in range(batches)]
+        self.services = shard_services(self.store, self.timers, self.clock)
+        self.shards = ShardSet("state", self.services, Batches)
+        self.shards.open(1)
+        self.shards.load(0, 3)
+        self.results = []
+
+    def run(self, steps):
+        self.services.time_slices.run(steps, self.results.append, lambda error: self.results.append(type(error)))
+
+    def idle(self):
+        while self.timers.run_due(self.clock.monotonic()):
+            pass
+
+
+@pytest.mark.parametrize(("error", "result"), [(None, None), (KafkaStorageError(), KafkaStorageError)])
+def test_steps_wait_for_a_ticket_without_polling(error, result):
+    runtime, ticket = Runtime(), new_ticket(0, 1)
+    runtime.run(wait_for(ticket))
+    assert (runtime.results, len(runtime.timers)) == ([], 0)
+    ticket.settle(error)
+    assert runtime.results == [result]
+
+
+def test_repeated_and_late_replies_are_ignored():
+    runtime, repeated, late = Runtime(), Promise(), Promise()
+    for reply in (repeated, late):
+        runtime.run(runtime.shards.get(0).log.wait(reply, 1000))
+    repeated.resolve("first")
+    repeated.resolve("second")
+    runtime.clock.advance(2)
+    runtime.idle()
+    late.resolve("late")
+    assert runtime.results == ["first", None]
+
+
+def test_a_large_shard_loads_in_slices():
+    runtime = Runtime(20 * RECORDS_PER_STEP)
+    with pytest.raises(CoordinatorLoadInProgress):
+        runtime.shards.for_key("key")
+    runtime.idle()
+    assert len(runtime.shards.for_key("key").seen) == 20 * RECORDS_PER_STEP
+
+
+def test_unloading_abandons_a_load():
+    runtime = Runtime(20 * RECORDS_PER_STEP)
+    runtime.shards.unload(0)
+    runtime.idle()
+    with pytest.raises(NotCoordinator):
+        runtime.shards.get(0)
+
+
+def test_a_new_epoch_ends_all_activity_of_the_old_one():
+    runtime = Runtime()
+    old = runtime.shards.get(0).log
+    old.append([RECORD])
+    old.deadline(pytest.fail).set(10)
+    runtime.run(old.wait_durable())
+    runtime.run(old.sleep(10_000))
+    runtime.shards.load(0, 4)
+    assert (runtime.results, len(runtime.timers)) == ([NotCoordinator, NotCoordinator], 0)
+    with pytest.raises(NotCoordinator):
+        old.append([RECORD])
+    runtime.store.settle(NotLeaderOrFollower())
+    runtime.shards.load(0, 3)
+    assert runtime.shards.get(0).log.epoch == 4
+
+
+def test_a_failed_ticket_unloads_the_shard():
+    runtime = Runtime()
+    runtime.shards.get(0).log.append([RECORD])
+    runtime.store.settle(NotLeaderOrFollower())
+    assert runtime.shards.loaded() == []
+
+
+def test_a_group_shard_drops_offsets_of_topics_deleted_while_it_was_unloaded():
+    bench = Bench()
+    bench.commit(("t", 0, 7))
+    assert bench.committed() == {("t", 0): 7}
+    bench.coordinator.shards.load(bench.coordinator.shards.partition_of("g"), 6)
+    assert bench.committed() == {}
