@@ -31,9 +31,7 @@ def make_producer(row: dict[str, Any]) -> ProducerState:
     state.last_timestamp_ms = row["lastTimestamp"]
     state.current_txn_first_offset = row["currentTxnFirstOffset"]
     for batch in row["batches"]:
-        state.batches.append(
-            ProducedBatch(batch["lastSeq"], batch["lastOffset"], batch["offsetDelta"], batch["timestamp"])
-        )
+        state.add_batch(batch["lastSeq"], batch["lastOffset"], batch["offsetDelta"], batch["timestamp"])
     return state
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -150,3 +151,17 @@ def test_sixth_batch_back_is_out_of_order() -> None:
     with pytest.raises(KafkaError) as raised:
         producers.check(facts(1, 6, sequence=0), AppendOrigin.CLIENT)
     assert isinstance(raised.value, type(error_for_code(45)))
+
+
+def test_many_producers_stay_small_and_survive_a_snapshot_of_several_chunks():
+    producers, count = ProducerStates(10**12), 5000
+    tracemalloc.start()
+    try:
+        for number in range(1000, 1000 + count):
+            producers.update(BatchMetadata(number, 0, 0, number, number, 1_750_000_000_000 + number, False))
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert used / count < 300
+    assert describe_producers(decode_snapshot(encode_snapshot(producers))) == describe_producers(producers)

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import Final, final
+
+from mypy_extensions import mypyc_attr
 
 from ottla.errors import InvalidRecord
 from ottla.records.batch import RecordBatch
@@ -27,19 +29,21 @@ from ottla.storage.log.txn_index import AbortedTxn, TransactionIndex
 _NEVER_MS: Final = 2**63 - 1
 
 
-class LastRecord(NamedTuple):
+@final
+@mypyc_attr(acyclic=True)  # one is built on the event loop for every producer
+class LastRecord:
     """Where a producer's newest data batch ends (None when only markers are known), and its epoch."""
 
-    last_data_offset: int | None
-    producer_epoch: int
+    __slots__ = ("last_data_offset", "producer_epoch")
+
+    def __init__(self, last_data_offset: int | None, producer_epoch: int) -> None:
+        self.last_data_offset = last_data_offset
+        self.producer_epoch = producer_epoch
 
 
 def last_records(producers: ProducerStates) -> dict[int, LastRecord]:
     """Return the last batch of every active producer."""
-    return {
-        state.producer_id: LastRecord(state.batches[-1].last_offset if state.batches else None, state.producer_epoch)
-        for state in producers
-    }
+    return {state.producer_id: LastRecord(state.last_data_offset, state.producer_epoch) for state in producers}
 
 
 class CleanedTransactions:

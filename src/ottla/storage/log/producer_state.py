@@ -19,9 +19,11 @@ without an open transaction expire after `producer.id.expiration.ms`.
 from __future__ import annotations
 
 import struct
-from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, final
+
+from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i16_be, write_i32_be, write_i64_be
+from mypy_extensions import mypyc_attr
 
 from ottla.errors import (
     InvalidProducerEpoch,
@@ -38,6 +40,14 @@ RETAINED_BATCHES: Final = 5
 MAX_SEQUENCE: Final = 2**31 - 1
 NO_COORDINATOR_EPOCH: Final = -1
 
+_BATCH: Final = struct.Struct(">iqiq")
+"""The fields of a `ProducedBatch`."""
+_BATCH_BYTES: Final = 24
+_LAST_OFFSET_AT: Final = 4
+_TIMESTAMP_AT: Final = 16
+_NO_BATCH: Final = _BATCH.pack(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP_MS)
+
+_SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024
 _SNAPSHOT_VERSION: Final = 1
 _SNAPSHOT_HEAD: Final = struct.Struct(">hI")
 _SNAPSHOT_COUNT: Final = struct.Struct(">i")
@@ -110,11 +120,17 @@ class CompletedTxn(NamedTuple):
     is_aborted: bool
 
 
+@final
+@mypyc_attr(acyclic=True)
 class ProducerState:
-    """The state of one producer in one partition."""
+    """The state of one producer in one partition.
+
+    Short-lived producers leave hundreds of thousands of these behind. The retained batches are therefore packed, newest
+    first, and the compiled class is not tracked by the garbage collector.
+    """
 
     __slots__ = (
-        "batches",
+        "_batches",
         "coordinator_epoch",
         "current_txn_first_offset",
         "last_timestamp_ms",
@@ -128,24 +144,51 @@ class ProducerState:
         self.coordinator_epoch = NO_COORDINATOR_EPOCH
         self.last_timestamp_ms = NO_TIMESTAMP_MS
         self.current_txn_first_offset: int | None = None
-        self.batches: deque[ProducedBatch] = deque(maxlen=RETAINED_BATCHES)
+        self._batches = b""
+
+    @property
+    def batches(self) -> tuple[ProducedBatch, ...]:
+        """The retained batches, oldest first."""
+        return tuple(ProducedBatch(*fields) for fields in _BATCH.iter_unpack(self._batches))[::-1]
 
     @property
     def last_sequence(self) -> int:
-        return self.batches[-1].last_sequence if self.batches else NO_SEQUENCE
+        return int(read_i32_be(self._batches, 0)) if self._batches else NO_SEQUENCE
+
+    @property
+    def last_data_offset(self) -> int | None:
+        return int(read_i64_be(self._batches, _LAST_OFFSET_AT)) if self._batches else None
+
+    def add_batch(self, last_sequence: int, last_offset: int, offset_delta: int, timestamp_ms: int) -> None:
+        """Retain a batch, dropping the oldest if there are too many."""
+        kept = self._batches[: (RETAINED_BATCHES - 1) * _BATCH_BYTES]
+        self._batches = _BATCH.pack(last_sequence, last_offset, offset_delta, timestamp_ms) + kept
 
     def find_duplicate(self, producer_epoch: int, base_sequence: int, last_sequence: int) -> ProducedBatch | None:
         if producer_epoch != self.producer_epoch:
             return None
-        for batch in self.batches:
-            if batch.last_sequence == last_sequence and batch.first_sequence == base_sequence:
-                return batch
+        at = len(self._batches)
+        while at:
+            at -= _BATCH_BYTES
+            if int(read_i32_be(self._batches, at)) == last_sequence:
+                batch = ProducedBatch(*_BATCH.unpack_from(self._batches, at))
+                if batch.first_sequence == base_sequence:
+                    return batch
         return None
+
+    def write_snapshot_entry(self, out: BytesWriter) -> None:
+        """Write the fields of `_SNAPSHOT_ENTRY`. `Struct.pack` would make a segment roll several times slower."""
+        write_i64_be(out, self.producer_id)
+        write_i16_be(out, self.producer_epoch)
+        out.write((self._batches or _NO_BATCH)[:_TIMESTAMP_AT])
+        write_i64_be(out, self.last_timestamp_ms)
+        write_i32_be(out, self.coordinator_epoch)
+        write_i64_be(out, NO_OFFSET if self.current_txn_first_offset is None else self.current_txn_first_offset)
 
     def enter_epoch(self, producer_epoch: int) -> None:
         """Switch epochs. Sequences restart, so the retained batches are dropped."""
         if producer_epoch != self.producer_epoch:
-            self.batches.clear()
+            self._batches = b""
             self.producer_epoch = producer_epoch
 
 
@@ -245,7 +288,7 @@ class ProducerStates:
         state.enter_epoch(batch.producer_epoch)
         offset_delta = batch.last_offset - batch.base_offset
         last_sequence = add_to_sequence(batch.base_sequence, offset_delta)
-        state.batches.append(ProducedBatch(last_sequence, batch.last_offset, offset_delta, batch.max_timestamp_ms))
+        state.add_batch(last_sequence, batch.last_offset, offset_delta, batch.max_timestamp_ms)
         state.last_timestamp_ms = batch.max_timestamp_ms
         if batch.is_transactional and state.current_txn_first_offset is None:
             state.current_txn_first_offset = batch.base_offset
@@ -351,14 +394,22 @@ def add_to_sequence(sequence: int, increment: int) -> int:
     return total if total <= MAX_SEQUENCE else total - MAX_SEQUENCE - 1
 
 
-def encode_snapshot(states: Iterable[ProducerState]) -> bytes:
-    """Return the bytes of a `.snapshot` file."""
-    entries = [_encode_entry(state) for state in states]
-    body = _SNAPSHOT_COUNT.pack(len(entries)) + b"".join(entries)
-    return _SNAPSHOT_HEAD.pack(_SNAPSHOT_VERSION, crc32c(body)) + body
+def encode_snapshot(states: Iterable[ProducerState]) -> bytearray:
+    """Return the bytes of a `.snapshot` file. They are built in one buffer, because they may be many megabytes."""
+    entries_at = _SNAPSHOT_HEAD.size + _SNAPSHOT_COUNT.size
+    data, chunk = bytearray(entries_at), BytesWriter()
+    for state in states:
+        state.write_snapshot_entry(chunk)
+        if len(chunk) >= _SNAPSHOT_CHUNK_BYTES:
+            data.extend(chunk.getvalue())
+            chunk.truncate(0)
+    data.extend(chunk.getvalue())
+    _SNAPSHOT_COUNT.pack_into(data, _SNAPSHOT_HEAD.size, (len(data) - entries_at) // _SNAPSHOT_ENTRY.size)
+    _SNAPSHOT_HEAD.pack_into(data, 0, _SNAPSHOT_VERSION, crc32c(memoryview(data)[_SNAPSHOT_HEAD.size :]))
+    return data
 
 
-def decode_snapshot(data: bytes) -> list[ProducerState]:
+def decode_snapshot(data: bytes | bytearray) -> list[ProducerState]:
     """Read a `.snapshot` file. Raises `CorruptSnapshot`."""
     if len(data) < _SNAPSHOT_HEAD.size + _SNAPSHOT_COUNT.size:
         raise CorruptSnapshot(f"producer snapshot is truncated to {len(data)} bytes")
@@ -375,21 +426,6 @@ def decode_snapshot(data: bytes) -> list[ProducerState]:
     return [_decode_entry(entry) for entry in _SNAPSHOT_ENTRY.iter_unpack(entries)]
 
 
-def _encode_entry(state: ProducerState) -> bytes:
-    newest = state.batches[-1] if state.batches else ProducedBatch(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP_MS)
-    txn_first_offset = NO_OFFSET if state.current_txn_first_offset is None else state.current_txn_first_offset
-    return _SNAPSHOT_ENTRY.pack(
-        state.producer_id,
-        state.producer_epoch,
-        newest.last_sequence,
-        newest.last_offset,
-        newest.offset_delta,
-        state.last_timestamp_ms,
-        state.coordinator_epoch,
-        txn_first_offset,
-    )
-
-
 def _decode_entry(entry: tuple[int, int, int, int, int, int, int, int]) -> ProducerState:
     producer_id, epoch, last_sequence, last_offset, offset_delta, timestamp_ms, coordinator_epoch, txn_offset = entry
     state = ProducerState(producer_id)
@@ -397,7 +433,7 @@ def _decode_entry(entry: tuple[int, int, int, int, int, int, int, int]) -> Produ
     state.coordinator_epoch = coordinator_epoch
     state.last_timestamp_ms = timestamp_ms
     if last_offset >= 0:
-        state.batches.append(ProducedBatch(last_sequence, last_offset, offset_delta, timestamp_ms))
+        state.add_batch(last_sequence, last_offset, offset_delta, timestamp_ms)
     if txn_offset >= 0:
         state.current_txn_first_offset = txn_offset
     return state
