@@ -24,6 +24,7 @@ from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
+from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1
@@ -58,6 +59,8 @@ def main(arguments: Sequence[str]) -> int:
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     try:
         options = serve_parser().parse_args(arguments)
+        if IS_WINDOWS:
+            return _fail(WINDOWS_MESSAGE, EXIT_FAILED)
         config = read_config(options)
     except OSError as error:
         return _fail(f"cannot read {error.filename or options.properties}: {error.strerror}", EXIT_USAGE)
@@ -116,7 +119,6 @@ async def _serve(config: BrokerConfig, options: argparse.Namespace) -> int:
 
 async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: argparse.Namespace) -> int:
     from ottla.server import Server, StartError
-    from ottla.storage.fs.files import raise_descriptor_limit
 
     limit = raise_descriptor_limit()
     if limit < LOW_DESCRIPTOR_LIMIT:

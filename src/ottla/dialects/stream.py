@@ -22,6 +22,7 @@ from typing import Final, cast
 from ottla.clock import Clock
 from ottla.dialects.session import Part, Session
 from ottla.engine import FileSpan, Offload
+from ottla.system import send_file
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
@@ -257,17 +258,15 @@ class Stream(asyncio.BufferedProtocol):
             sent = 0
             if not transport.get_write_buffer_size():
                 try:
-                    sent = os.sendfile(self._socket_fd, file_descriptor, self._position, self._left)
-                    if not sent:  # the file is shorter than the span, so the response cannot be completed
-                        self.abort()
-                        return False
-                except BlockingIOError:
-                    pass
+                    sent = send_file(self._socket_fd, file_descriptor, self._position, self._left)
                 except OSError:  # the peer is gone
                     self.abort()
                     return False
             if not sent:
                 chunk = os.pread(file_descriptor, min(self._left, CHUNK_BYTES), self._position)
+                if not chunk:  # the file is shorter than the span, so the response cannot be completed
+                    self.abort()
+                    return False
                 transport.write(chunk)
                 sent = len(chunk)
             self._position += sent

@@ -112,6 +112,7 @@ class LocalEngine:
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
             self._log.resolve_deleted(self._topic_of)
+            self._log.loader.registry.report_missing(assigned_partitions(self._metadata.view, self._config.node_id))
             self._metadata.begin()
             if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)
@@ -202,12 +203,7 @@ class LocalEngine:
         known = registered.log_dirs if registered is not None else ()
         check_known(self._log.directories, known)
         if not self._is_read_only:  # a partial copy may be served read-only
-            ours = (
-                TopicPartition(topic.name, partition.partition)
-                for topic in view.topics()
-                for partition in topic.partitions
-                if self._config.node_id in partition.replicas
-            )
+            ours = assigned_partitions(view, self._config.node_id)
             check_none_lost(self._log.directories, known, (one for one in ours if not self._log.contains(one)))
 
     def _format_metadata(self, store: MetadataLog) -> None:
@@ -269,6 +265,14 @@ class LocalEngine:
     def _apply_settings(self, settings: BrokerConfig) -> None:
         self._log.loader.set_producer_expiration(settings.integer("producer.id.expiration.ms"))
         self._log.configure_maintenance(settings)
+
+
+def assigned_partitions(view: MetadataView, node_id: int) -> Iterator[TopicPartition]:
+    """Yield the partitions that have a replica on a node."""
+    for topic in view.topics():
+        for partition in topic.partitions:
+            if node_id in partition.replicas:
+                yield TopicPartition(topic.name, partition.partition)
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 
 from ottla.engine import (
@@ -55,6 +56,9 @@ class DirectoryAdmin:
             return
         if self._moves.destination_of(partition) is None:
             check_movable(partition, self._file_names(partition))
+            source = self._registry.location(partition).directory
+            if source is not directory and os.path.ismount(source.partition_path(partition)):
+                raise KafkaStorageError(f"{partition} cannot be moved: its directory is a mount point")
         self._moves.begin(partition, directory)
         self._checkpointer.write_soon()
 

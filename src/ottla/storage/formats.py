@@ -15,6 +15,7 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.storage.flush.flusher import Flushable
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.segment import LOG_SUFFIX
@@ -98,5 +99,5 @@ def segment_suffix(config: LogConfig) -> str:
 
 def check_movable(partition: TopicPartition, file_names: Sequence[str]) -> None:
     """Raise `KafkaStorageError` if a partition has files that a move between log directories would not copy."""
-    if any(name.endswith(JAFKA_SUFFIX) for name in file_names):
+    if file_offsets(file_names, JAFKA_SUFFIX):
         raise KafkaStorageError(f"{partition} has Jafka's files, which cannot be moved to another log directory.")

@@ -92,6 +92,7 @@ class LogLoader:
         return self._open_log(partition, self.registry.location(partition)) if log is None else log
 
     def _open_log(self, partition: TopicPartition, location: PartitionLocation) -> PartitionLog:
+        location.check_usable(partition)
         if location.is_new:
             self.unsynced_metadata()  # create nothing if the metadata log has failed
             self.ensure_created(partition)
@@ -166,6 +167,14 @@ class LogLoader:
         if metadata is None or not metadata.has_unflushed:
             return [], []
         return [segment.file.path for segment in metadata.segments[-2:]], [metadata.directory]
+
+    def sync_metadata(self) -> None:
+        """Make the metadata log durable on this thread. Raises `KafkaStorageError`, `OSError`."""
+        files, directories = self.unsynced_metadata()
+        for path in files:
+            self._context.filesystem.sync_file(path)
+        for path in directories:
+            self._context.filesystem.sync_directory(path)
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Apply a changed `producer.id.expiration.ms`."""

@@ -27,6 +27,7 @@ from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.formats import LogFormats
 from ottla.storage.fs.delayed_delete import DeletionQueue, remove_all
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -236,7 +237,7 @@ class LogMaintenance:
         for partition, location in unknown:
             location.is_scanned = True
             names = self._context.filesystem.list(location.directory.partition_path(partition))
-            location.has_old_segments = sum(name.endswith(LOG_SUFFIX) for name in names) > 1
+            location.has_old_segments = len(file_offsets(names, LOG_SUFFIX)) > 1
 
     def _read_clean_offsets(self) -> dict[TopicPartition, int]:
         offsets: dict[TopicPartition, int] = {}

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem, raise_descriptor_limit
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.system import raise_descriptor_limit
 
 FILES = LocalFileSystem()
 

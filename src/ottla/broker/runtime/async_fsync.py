@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from ottla.engine import Sync
 from ottla.extensions import load_extension
+from ottla.system import HAS_KERNEL_AIO
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
@@ -35,7 +36,7 @@ class AsyncFsync:
         self._load = load
         self._context: Any = None
         self._new_sync: Any = None
-        self._is_unavailable = False
+        self._is_unavailable = not HAS_KERNEL_AIO
         self._running = 0
 
     @property

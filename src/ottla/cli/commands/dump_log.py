@@ -26,7 +26,7 @@ from ottla.protocol.internal.framing import (
 from ottla.protocol.primitives import DecodeError
 from ottla.protocol.schema import Struct
 from ottla.records.record import Record
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
 
 _SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", "checkpoint", ".metadata", "quorum-state")
@@ -57,7 +57,7 @@ def dump_log(paths: tuple[Path, ...], with_records: bool, as_json: bool) -> None
     """
     is_corrupt = False
     for path in (found for given in paths for found in _files(given)):
-        rows = dump_file(LocalFileSystem(), str(path), record_reader(path) if with_records else None)
+        rows = dump_file(read_only_filesystem(), str(path.absolute()), record_reader(path) if with_records else None)
         try:
             first = next(rows, None)
         except NothingToShow as error:
@@ -76,7 +76,9 @@ def _files(path: Path) -> Iterator[Path]:
     if not path.is_dir():
         yield path
         return
-    found = sorted(one for one in path.iterdir() if one.name.endswith(_SUFFIXES) and one.is_file())
+    found = sorted(
+        one for one in path.iterdir() if one.name.endswith(_SUFFIXES) and one.is_file() and not one.name.startswith(".")
+    )
     if not found:
         raise click.ClickException(f"{path} has no log files; specify a partition directory")
     yield from found

@@ -13,8 +13,10 @@ import click
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
 from ottla.model import METADATA_TOPIC
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError
+from ottla.storage.tools.completeness import find_missing, lower_recovery_points
 from ottla.storage.tools.dump import Row
 from ottla.storage.tools.inspection import describe_directory, partition_directories, repair_partition
 from ottla.storage.tools.verify import Finding, verify_partition
@@ -66,8 +68,10 @@ def info(directory: Path, as_json: bool) -> None:
 def verify(directory: Path, as_json: bool) -> None:
     """Read every partition and list the problems found. Modifies nothing; exits 1 if there are any."""
     paths = _partitions(directory)
-    with _locked(directory):
-        findings = [finding for path in paths for finding in verify_partition(LocalFileSystem(), path)]
+    filesystem = read_only_filesystem()
+    with _locked(filesystem, directory):
+        findings = [finding for path in paths for finding in verify_partition(filesystem, path)]
+        findings += _find_missing(filesystem, directory)
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
     sys.exit(1 if findings else 0)
@@ -88,11 +92,12 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     --dry-run shows what would be truncated. Intact partitions are not modified. The metadata log is the only record of
     the topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
     """
-    filesystem = LocalFileSystem()
+    filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
     findings: list[Finding] = []
     paths = _partitions(directory)
     left: list[str] = []
-    with _locked(directory):
+    with _locked(filesystem, directory):
+        missing = _find_missing(filesystem, directory)
         for path in paths:
             found = list(verify_partition(filesystem, path))
             is_metadata = os.path.basename(path).startswith(f"{METADATA_TOPIC}-")
@@ -102,6 +107,9 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
             findings += found
             if found and not dry_run:
                 repair_partition(filesystem, path)
+        truncated = {os.path.dirname(finding.path) for finding in findings if finding.loses_bytes}
+        if not dry_run:
+            lower_recovery_points(filesystem, str(directory), truncated)
     _print_findings(findings, as_json)
     if not as_json:
         lost = sum(finding.loses_bytes for finding in findings)
@@ -112,7 +120,18 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
             f"{path} is corrupt and was not repaired: truncating it would lose topics and settings; "
             "restore it from a backup, or see --cut-metadata"
         )
-    sys.exit(1 if left else 0)
+    for finding in missing:
+        say_error(f"{finding.path}: {finding.problem}; only a backup can restore this")
+    sys.exit(1 if left or missing else 0)
+
+
+def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
+    from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
+
+    expected = read_expected_logs(filesystem, str(directory))
+    if expected is None:
+        say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
+    return list(find_missing(filesystem, str(directory), expected))
 
 
 def _display(value: object) -> object:
@@ -147,9 +166,9 @@ def _print_findings(findings: list[Finding], as_json: bool) -> None:
 
 
 @contextmanager
-def _locked(directory: Path) -> Iterator[None]:
+def _locked(filesystem: FileSystem, directory: Path) -> Iterator[None]:
     """Hold the directory's lock to keep brokers out."""
-    lock = LocalFileSystem().lock(str(directory / ".lock"))
+    lock = filesystem.lock(str(directory / ".lock"))
     if lock is None:
         say_error(f"{directory} is in use; {_IN_USE_HINT}")
         sys.exit(1)

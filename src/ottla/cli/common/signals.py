@@ -39,7 +39,7 @@ class StopSignals:
     def __enter__(self) -> Self:
         if threading.current_thread() is threading.main_thread():
             numbers = [signal.SIGTERM, signal.SIGINT]
-            if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # respect nohup
+            if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # respect nohup
                 numbers.append(signal.SIGHUP)
             self._previous = {number: signal.signal(number, self._handle) for number in numbers}
         return self
@@ -51,6 +51,8 @@ class StopSignals:
 
     def exit_after(self, seconds: int) -> None:
         """Force the exit if the context is still active after `seconds`. Replaces an earlier deadline."""
+        if not hasattr(signal, "SIGALRM"):  # Windows; a second Ctrl-C still exits
+            return
         previous = signal.signal(signal.SIGALRM, lambda *_: os._exit(self.exit_code or INTERRUPTED))
         self._previous.setdefault(signal.SIGALRM, previous)
         signal.alarm(seconds)

@@ -30,6 +30,7 @@ from ottla.errors import KafkaError
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.delayed_delete import DeletionQueue
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -283,8 +284,7 @@ def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str
 def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> _Scan:
     """Read segment sizes and times from a log's directory. Raises `OSError`, also if it has no segment."""
     names = filesystem.list(target.directory)
-    stems = (name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX))
-    bases = sorted(int(stem) for stem in stems if stem.isdecimal())
+    bases = file_offsets(names, LOG_SUFFIX)
     if not bases:
         raise FileNotFoundError(f"{target.directory} has no segments")
     infos: list[SegmentInfo] = []

@@ -1,1 +1,1 @@
-"""File system access: system calls, the descriptor cache, the read-only overlay and delayed deletion."""
+"""File system access: local files, links, the descriptor cache, the read-only overlay and delayed deletion."""

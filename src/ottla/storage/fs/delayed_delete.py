@@ -56,8 +56,14 @@ def remove_all(filesystem: FileSystem, paths: Sequence[str], after: Sequence[str
     """
     for path in after:
         filesystem.sync_file(path)
+    errors: list[OSError] = []
     for path in paths:
-        if filesystem.is_directory(path):
-            filesystem.remove_tree(path)
-        else:
-            filesystem.remove(path)
+        try:
+            if filesystem.is_directory(path):
+                filesystem.remove_tree(path)
+            else:
+                filesystem.remove(path)
+        except OSError as error:  # one undeletable path must not keep the others
+            errors.append(error)
+    if errors:
+        raise errors[0]

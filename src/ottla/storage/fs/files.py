@@ -9,21 +9,27 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import resource
 from collections.abc import Sequence
 from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
-from ottla.storage.fs.syscalls import reserve, take_lock
+from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory
+from ottla.system import (
+    IS_WINDOWS,
+    WINDOWS_MESSAGE,
+    descriptor_limit,
+    is_cached,
+    preallocate,
+    sync_all,
+    sync_data,
+    try_lock,
+)
 
 _NEW_FILE_MODE: Final = 0o644
 _READ_ONLY_MODE: Final = 0o400
-_RESIDENT_PROBE_FLAGS: Final = getattr(os, "RWF_NOWAIT", 0)
 _NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_MAX_DESCRIPTORS: Final = 1 << 20
-"""The default of `fs.nr_open`."""
 
 
 def is_out_of_descriptors(error: BaseException | None) -> bool:
@@ -34,19 +40,6 @@ def is_out_of_descriptors(error: BaseException | None) -> bool:
 def is_out_of_space(error: BaseException | None) -> bool:
     """True if the disk or quota is full. Earlier writes are unaffected."""
     return isinstance(error, OSError) and error.errno in _NO_SPACE
-
-
-def raise_descriptor_limit() -> int:
-    """Raise the soft limit on open files to the hard limit, and return the result."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _MAX_DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _MAX_DESCRIPTORS)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return soft
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    except (OSError, ValueError):  # the kernel allows less than the hard limit
-        return soft
-    return wanted
 
 
 class File(Protocol):
@@ -196,30 +189,49 @@ class LocalFile:
         return os.fstat(self.descriptor).st_size
 
     def sync(self) -> None:
-        os.fdatasync(self.descriptor)
+        sync_data(self.descriptor)
 
     def truncate(self, size_bytes: int) -> None:
         os.ftruncate(self.descriptor, size_bytes)
 
     def preallocate(self, size_bytes: int) -> None:
-        reserve(self.descriptor, size_bytes)
+        preallocate(self.descriptor, size_bytes)
 
     def is_resident(self, position: int, size_bytes: int) -> bool:
-        """Probe the first and the last byte with `RWF_NOWAIT`: what lies between was read or written with them."""
-        if not _RESIDENT_PROBE_FLAGS:
-            return True
-        probe = [bytearray(1)]
-        try:
-            os.preadv(self.descriptor, probe, position, _RESIDENT_PROBE_FLAGS)
-            os.preadv(self.descriptor, probe, position + size_bytes - 1, _RESIDENT_PROBE_FLAGS)
-        except BlockingIOError:
-            return False
-        except OSError:  # a file system without RWF_NOWAIT: nothing to be learned, so read as if warm
-            return True
-        return True
+        return is_cached(self.descriptor, position, size_bytes)
 
     def close(self) -> None:
         os.close(self.descriptor)
+
+
+class _HardLinkedFile(LocalFile):
+    """A file that a backup shares. It is copied before the first change, so that the backup stays intact."""
+
+    __slots__ = ("_shared_path",)
+
+    def __init__(self, descriptor: int, path: str) -> None:
+        super().__init__(descriptor)
+        self._shared_path: str | None = os.path.realpath(path)
+
+    def append(self, data: bytes | bytearray | memoryview) -> None:
+        self._unshare()
+        super().append(data)
+
+    def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
+        self._unshare()
+        super().append_all(parts)
+
+    def truncate(self, size_bytes: int) -> None:
+        if self._shared_path is None or size_bytes != self.size():
+            self._unshare()
+            super().truncate(size_bytes)
+
+    def _unshare(self) -> None:
+        path = self._shared_path
+        if path is not None:
+            break_hard_link(self.descriptor, path)
+            _sync_directory(os.path.dirname(path))
+            self._shared_path = None
 
 
 class LocalLock:
@@ -240,15 +252,25 @@ class LocalFileSystem:
 
     __slots__ = ()
 
+    def __init__(self) -> None:
+        if IS_WINDOWS:
+            raise OSError(errno.ENOSYS, WINDOWS_MESSAGE)
+
     def open(self, path: str, *, create: bool = False) -> LocalFile:
         flags = os.O_RDWR | os.O_APPEND | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return LocalFile(os.open(path, flags, _NEW_FILE_MODE))
+        descriptor = os.open(path, flags, _NEW_FILE_MODE)
+        if os.fstat(descriptor).st_nlink > 1:
+            return _HardLinkedFile(descriptor, path)
+        return LocalFile(descriptor)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:
             return file.read()
 
     def write(self, path: str, data: bytes | bytearray | memoryview) -> None:
+        if os.path.exists(path) and os.stat(path).st_nlink > 1:  # do not overwrite a hard-linked backup
+            self.replace(path, bytes(data))
+            return
         with open(path, "wb") as file:
             file.write(data)
 
@@ -258,7 +280,7 @@ class LocalFileSystem:
             file.write(data)
             if durable:
                 file.flush()
-                os.fdatasync(file.fileno())
+                sync_data(file.fileno())
         os.replace(temporary, path)
         if durable:
             self.sync_directory(os.path.dirname(path))
@@ -292,34 +314,42 @@ class LocalFileSystem:
         import shutil  # slow to import, and not needed at startup
 
         with contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(path)
+            if os.path.islink(path):
+                remove_linked_directory(path)
+            else:
+                shutil.rmtree(path)
 
     def sync_file(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            os.fdatasync(descriptor)
+            sync_data(descriptor)
         finally:
             os.close(descriptor)
 
     def sync_directory(self, path: str) -> None:
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        _sync_directory(path)
 
     def make_read_only(self, path: str) -> None:
         os.chmod(path, _READ_ONLY_MODE)
 
     def lock(self, path: str) -> LocalLock | None:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _NEW_FILE_MODE)
-        if take_lock(descriptor, is_shared=False):
-            return LocalLock(descriptor)
+        try:
+            # If the file was replaced meanwhile, another process broke its hard link and holds the new one.
+            if try_lock(descriptor, is_shared=False) and is_file_at(descriptor, path):
+                if os.fstat(descriptor).st_nlink > 1:  # otherwise the backup would be locked too
+                    path = os.path.realpath(path)
+                    break_hard_link(descriptor, path, is_locked=True)
+                    _sync_directory(os.path.dirname(path))
+                return LocalLock(descriptor)
+        except OSError:
+            os.close(descriptor)
+            raise
         os.close(descriptor)
         return None
 
     def descriptor_limit(self) -> int:
-        return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        return descriptor_limit()
 
     def volume_bytes(self, path: str) -> tuple[int, int]:
         try:
@@ -327,3 +357,11 @@ class LocalFileSystem:
         except OSError:
             return -1, -1
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
+
+
+def _sync_directory(path: str) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        sync_all(descriptor)
+    finally:
+        os.close(descriptor)

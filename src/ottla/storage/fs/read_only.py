@@ -15,9 +15,9 @@ import os
 from collections.abc import Sequence
 from typing import Protocol
 
-from ottla.clock import Clock
+from ottla.clock import Clock, SystemClock
 from ottla.storage.fs.files import File, LocalFile, LocalFileSystem, LocalLock, Lock
-from ottla.storage.fs.syscalls import take_lock
+from ottla.system import anonymous_file, try_lock
 
 
 class ReadableFiles(Protocol):
@@ -88,7 +88,7 @@ class ReadOnlyFiles:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
             return _NoLock()
-        if take_lock(descriptor, is_shared=True):
+        if try_lock(descriptor, is_shared=True):
             return LocalLock(descriptor)
         os.close(descriptor)
         return None
@@ -101,8 +101,8 @@ class ReadOnlyFiles:
 
 
 def open_anonymous(data: bytes | bytearray) -> LocalFile:
-    """Return a file without a name that holds `data` in memory until it is closed (Linux, FreeBSD)."""
-    file = LocalFile(os.memfd_create("ottla", os.MFD_CLOEXEC))
+    """Return a file without a name that holds `data` until it is closed."""
+    file = LocalFile(anonymous_file())
     file.append(data)
     return file
 
@@ -360,6 +360,11 @@ class OverlayFileSystem:
         self.remove_tree(source)
         self._created.add(target)
         self._changes[target] = {**moved}
+
+
+def read_only_filesystem() -> OverlayFileSystem:
+    """Return the local file system for tools that must not modify it and may lack write permission."""
+    return OverlayFileSystem(ReadOnlyFiles(), SystemClock())
 
 
 def _missing(path: str) -> FileNotFoundError:

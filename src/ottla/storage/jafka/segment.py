@@ -8,11 +8,11 @@ from typing import Final
 from ottla.records.jafka import SIZE_BYTES, entry_size
 from ottla.records.jafka_reading import Walked
 from ottla.storage.fs.file_cache import SegmentFile
+from ottla.storage.fs.file_names import OFFSET_DIGITS, file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.logdir.directory import JAFKA_SUFFIX
 
 READ_BYTES: Final = 32 * 1024
-_DIGITS: Final = 20
 
 
 class JafkaSegment:
@@ -33,12 +33,11 @@ class JafkaSegment:
 
 def find_starts(filesystem: FileSystem, directory: str) -> list[int]:
     """Return where the segments in a directory begin, in order. Raises `OSError`."""
-    names = (name for name in filesystem.list(directory) if name.endswith(JAFKA_SUFFIX))
-    return sorted(int(name.removesuffix(JAFKA_SUFFIX)) for name in names)
+    return file_offsets(filesystem.list(directory), JAFKA_SUFFIX)
 
 
 def segment_path(directory: str, start: int) -> str:
-    return f"{directory}/{start:0{_DIGITS}d}{JAFKA_SUFFIX}"
+    return f"{directory}/{start:0{OFFSET_DIGITS}d}{JAFKA_SUFFIX}"
 
 
 def walk_file(

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.records.batch import HEADER_BYTES, RecordBatch, next_batch_size, size_from_front
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.kraft.snapshots import check_batches
 from ottla.storage.log.index import CorruptIndex, OffsetIndex
@@ -54,8 +55,7 @@ class MetadataSegments:
 
     def base_offsets(self) -> list[int]:
         names = self._filesystem.list(self._path) if self._filesystem.exists(self._path) else []
-        stems = [name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)]
-        return sorted(int(stem) for stem in stems if stem.isdigit())
+        return file_offsets(names, LOG_SUFFIX)
 
     def find_valid_prefix(self) -> ValidPrefix:
         """Check every batch, and find where the first bad one is. Raises `OSError`."""

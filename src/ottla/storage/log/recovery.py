@@ -32,6 +32,7 @@ from ottla.records.control import marker_of
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
@@ -198,7 +199,8 @@ class _Loader:
     def _find_segments(self) -> None:
         """Finish interrupted swaps, then list the segments and load their transaction indexes."""
         self._names.update(finish_swaps(self._context.filesystem, self._directory))
-        bases = sorted(int(name.removesuffix(LOG_SUFFIX)) for name in self._names if _is_segment(name))
+        bases = file_offsets(self._names, LOG_SUFFIX)
+        self._remove_orphaned_indexes(bases)
         if MARK in self._names:
             paths = [
                 (base_offset, f"{self._directory}/{format_offset(base_offset)}{LOG_SUFFIX}") for base_offset in bases
@@ -214,6 +216,13 @@ class _Loader:
             segment.next_offset = following.base_offset
             if any(aborted.last_offset >= segment.next_offset for aborted in segment.txn_index):
                 self._mark_txn_index_corrupt(segment, "belongs to another segment")
+
+    def _remove_orphaned_indexes(self, bases: list[int]) -> None:
+        """Report and delete indexes without a segment, which an incomplete copy or interrupted deletion leaves."""
+        for base_offset in sorted(set(file_offsets(self._names, OFFSET_INDEX_SUFFIX)).difference(bases)):
+            segment = self._new_segment(base_offset)
+            _log.warning("%s is missing; its records are lost unless it was being deleted", segment.file.path)
+            self._remove([segment])
 
     def _rebuild_missing_indexes(self, segments: list[Segment]) -> None:
         """Rebuild missing indexes of the segments that will not be validated."""
@@ -325,7 +334,7 @@ class _Loader:
 
     def _load_snapshot(self, producers: ProducerStates, end: int) -> int:
         """Load the latest valid snapshot at or below `end` and return its offset. Deletes corrupt ones."""
-        offsets = sorted(int(name.removesuffix(SNAPSHOT_SUFFIX)) for name in self._names if _is_snapshot(name))
+        offsets = file_offsets(self._names, SNAPSHOT_SUFFIX)
         for offset in reversed(offsets):
             path = f"{self._directory}/{format_offset(offset)}{SNAPSHOT_SUFFIX}"
             if offset > end:
@@ -352,7 +361,7 @@ class _Loader:
 
     def _remove_stray_snapshots(self, log_end_offset: int) -> None:
         """Delete all snapshots but the latest within the log and those at segment boundaries."""
-        offsets = sorted(int(name.removesuffix(SNAPSHOT_SUFFIX)) for name in self._names if _is_snapshot(name))
+        offsets = file_offsets(self._names, SNAPSHOT_SUFFIX)
         newest = max((offset for offset in offsets if offset <= log_end_offset), default=0)
         kept = {newest, *(segment.base_offset for segment in self._segments)}
         for offset in offsets:
@@ -518,15 +527,3 @@ def _apply_batch(producers: ProducerStates, segment: Segment | None, batch: Reco
     )
     marker = marker_of(batch) if batch.is_control else None
     apply_batch(producers, segment, metadata, marker, is_control=batch.is_control)
-
-
-def _is_segment(name: str) -> bool:
-    return name.endswith(LOG_SUFFIX) and _is_offset(name.removesuffix(LOG_SUFFIX))
-
-
-def _is_snapshot(name: str) -> bool:
-    return name.endswith(SNAPSHOT_SUFFIX) and _is_offset(name.removesuffix(SNAPSHOT_SUFFIX))
-
-
-def _is_offset(stem: str) -> bool:
-    return stem.isascii() and stem.isdecimal() and int(stem) <= _NEVER

@@ -16,6 +16,7 @@ from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.file_names import OFFSET_DIGITS
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET, CorruptIndex, OffsetIndex, TimeIndex, is_relative_offset
 from ottla.storage.log.producer_state import BatchMetadata
@@ -30,8 +31,6 @@ DELETED_SUFFIX: Final = ".deleted"
 
 SWAP_SUFFIX: Final = ".swap"
 CLEANED_SUFFIX: Final = ".cleaned"
-OFFSET_DIGITS: Final = 20
-"""Digits of a base offset in a file name."""
 
 LOG_OVERHEAD_BYTES: Final = 12
 CURRENT_MAGIC: Final = 2

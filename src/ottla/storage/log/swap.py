@@ -19,6 +19,7 @@ from typing import Final
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.records.batch import CURRENT_MAGIC, RecordBatch
 from ottla.records.legacy import LegacyBatch
+from ottla.storage.fs.file_names import file_offsets, is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import (
     CLEANED_SUFFIX,
@@ -91,30 +92,25 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
     Raises `OSError`, `KafkaStorageError`.
     """
     names = set(filesystem.list(directory))
-    swaps = _offsets(names, LOG_SUFFIX + SWAP_SUFFIX)
+    swaps = file_offsets(names, LOG_SUFFIX + SWAP_SUFFIX)
     ends = [_end_of_swap(filesystem, directory, base_offset) for base_offset in swaps]  # before anything is removed
-    for name in [name for name in names if name.endswith(_UNFINISHED_SUFFIXES)]:
+    for name in [name for name in names if name.endswith(_UNFINISHED_SUFFIXES) and is_log_file(name)]:
         filesystem.remove(f"{directory}/{name}")
         names.remove(name)
     for base_offset, end in zip(swaps, ends, strict=True):
-        replaced = [base for base in _offsets(names, LOG_SUFFIX) if base_offset <= base < max(end, base_offset + 1)]
+        replaced = [base for base in file_offsets(names, LOG_SUFFIX) if base_offset <= base < max(end, base_offset + 1)]
         _log.warning("%s: completing the interrupted swap of segment %d", directory, base_offset)
         for path in mark_originals_deleted(filesystem, directory, replaced, base_offset):
             filesystem.remove(path)
         complete_swap(filesystem, directory, base_offset)
     if swaps:
         names = set(filesystem.list(directory))
-    for name in [name for name in names if name.endswith(SWAP_SUFFIX)]:
+    for name in [name for name in names if name.endswith(SWAP_SUFFIX) and is_log_file(name)]:
         original = name.removesuffix(SWAP_SUFFIX)  # it could belong to either version of the segment
         for path in (name, original):
             filesystem.remove(f"{directory}/{path}")
             names.discard(path)
     return names
-
-
-def _offsets(names: set[str], suffix: str) -> list[int]:
-    stems = (name.removesuffix(suffix) for name in names if name.endswith(suffix))
-    return sorted(int(stem) for stem in stems if stem.isdecimal())
 
 
 def _end_of_swap(filesystem: FileSystem, directory: str, base_offset: int) -> int:

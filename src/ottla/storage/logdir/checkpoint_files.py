@@ -85,6 +85,15 @@ def format_partition_metadata(topic_id: TopicId) -> str:
     return f"version: 0\ntopic_id: {format_uuid(topic_id)}"
 
 
+def read_topic_id(filesystem: FileSystem, directory: str) -> TopicId:
+    """Return the id in a directory's `partition.metadata`, or the zero id if that is missing or corrupt."""
+    path = f"{directory}/{PARTITION_METADATA}"
+    try:
+        return parse_partition_metadata(filesystem.read(path).decode("utf-8", "replace"), path)
+    except (FileNotFoundError, CorruptCheckpoint):
+        return ZERO_TOPIC_ID
+
+
 def read_offsets(filesystem: FileSystem, path: str) -> dict[TopicPartition, int]:
     """Read an offset checkpoint from disk; a missing file is an empty one."""
     if not filesystem.exists(path):

@@ -12,13 +12,16 @@ of a move. `-stray` directories are ignored.
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid, parse_uuid
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem, Lock
 from ottla.storage.logdir.checkpoint_files import (
     CLEANER_OFFSETS,
@@ -44,6 +47,8 @@ _MAX_NAME_BYTES: Final = 255
 _MAX_LISTED: Final = 3
 """How many partitions an error message lists."""
 _INACTIVE_DIRECTORY: Final = r".*-[0-9]+\.[0-9a-f]{32}-(?:delete|future|stray)|.*\.[0-9a-f]{32}-stray"
+_SYSTEM_DIRECTORY: Final = r"lost\+found|[.@#$].*|System Volume Information|remote-log-index-cache"
+"""Created by file systems and storage appliances (`.snapshot`, `.Trash-1000`, `@eaDir`), or by Kafka's tiering."""
 _FUTURE_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)\.[0-9a-f]{32}-future"
 _PARTITION_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)"
 
@@ -92,8 +97,10 @@ class LogDirectory:
     def open(self) -> None:
         """Create the directory if needed, lock it and read its identity. Raises `DirectoryError`."""
         try:
-            self._filesystem.make_directory(self.path)
+            self._create()
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))
+        except FileExistsError as error:
+            raise DirectoryError(f"{self.path} cannot be used: it is a file or a broken symbolic link") from error
         except OSError as error:
             raise DirectoryError(f"{self.path} cannot be used: {error.strerror}") from error
         if self._lock is None:
@@ -102,10 +109,32 @@ class LogDirectory:
                 "stop it, or choose another directory (--data DIR, log.dirs)"
             )
         try:
-            self.meta = self._read_meta()
+            self.meta = self.read_meta()
         except BaseException:
             self.release()
             raise
+
+    def _create(self) -> None:
+        """Create the directory and make its new ancestors durable. `store_claim` syncs its own entry."""
+        new_ancestors: list[str] = []
+        ancestor = _parent(self.path)
+        while ancestor not in new_ancestors and not self._filesystem.exists(ancestor):
+            new_ancestors.append(ancestor)
+            ancestor = _parent(ancestor)
+        self._filesystem.make_directory(self.path)
+        for path in new_ancestors:
+            self._sync_parent(path)
+
+    def _sync_parent(self, path: str) -> None:
+        try:
+            self._filesystem.sync_directory(_parent(path))
+        except OSError as error:  # the parent of a mount point may be unreadable or on a read-only image
+            if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS, errno.EINVAL):
+                raise
+
+    def has_path(self, path: str) -> bool:
+        """True if `path` is this directory's configured, absolute or resolved path."""
+        return path == self.path or os.path.normpath(path) in (os.path.abspath(self.path), os.path.realpath(self.path))
 
     def release(self) -> None:
         """Release the lock."""
@@ -125,7 +154,7 @@ class LogDirectory:
         """
         if self.meta is not None:
             raise DirectoryError(f"{self.path} is formatted already")
-        names = [name for name in self._filesystem.list(self.path) if re.fullmatch(_PARTITION_DIRECTORY, name)]
+        names = [name for name in self._subdirectories() if re.fullmatch(_PARTITION_DIRECTORY, name)]
         if not all(self.is_from_jafka(name) for name in names):
             raise DirectoryError(
                 f"{self.path} holds partitions, but its {META_PROPERTIES} is missing; restore it (node.id, cluster.id, "
@@ -137,6 +166,7 @@ class LogDirectory:
     def store_claim(self) -> None:
         """Write `meta.properties` if the identity is new. Raises `OSError`."""
         if self.meta is not None and not self._is_stored:
+            self._sync_parent(self.path)
             self._filesystem.replace(self._file(META_PROPERTIES), format_meta_properties(self.meta).encode())
             self._is_stored = True
 
@@ -170,20 +200,43 @@ class LogDirectory:
     def partitions(self) -> list[TopicPartition]:
         """Return the partitions that have a directory, except the metadata log.
 
-        Like Kafka, raises `DirectoryError` for any other subdirectory, which could hold misplaced data.
+        Like Kafka, raises `DirectoryError` for an unknown subdirectory, which could hold misplaced data.
         """
         found = []
-        for name in self._filesystem.list(self.path):
-            if re.fullmatch(_INACTIVE_DIRECTORY, name) or not self._filesystem.is_directory(self._file(name)):
-                continue
+        for name in self._subdirectories():
             match = re.fullmatch(_PARTITION_DIRECTORY, name)
             if match is None:
                 raise DirectoryError(
                     f"{self._file(name)} is not named like a partition (topic-number); move it out of {self.path}"
                 )
-            if match["topic"] != METADATA_TOPIC:
-                found.append(TopicPartition(match["topic"], int(match["partition"])))
+            partition = TopicPartition(match["topic"], int(match["partition"]))
+            if partition.topic != METADATA_TOPIC and str(partition) == name:  # `backup-01` is not `backup-1`
+                found.append(partition)
         return found
+
+    def _subdirectories(self) -> list[str]:
+        """Return the subdirectories that should be partitions. Raises `DirectoryError` for a broken link to one."""
+        names = []
+        for name in self._filesystem.list(self.path):
+            path = self._file(name)
+            if re.fullmatch(_INACTIVE_DIRECTORY, name):
+                continue
+            if self._filesystem.is_directory(path):
+                if not self._is_system_directory(name):
+                    names.append(name)
+            elif re.fullmatch(_PARTITION_DIRECTORY, name) and not self._filesystem.exists(path):
+                raise DirectoryError(
+                    f"{path} is a broken symbolic link; mount its target, or remove it to restart the partition empty"
+                )
+        return names
+
+    def _is_system_directory(self, name: str) -> bool:
+        if not re.fullmatch(_SYSTEM_DIRECTORY, name):
+            return False
+        if not re.fullmatch(_PARTITION_DIRECTORY, name):
+            return True
+        # A topic name may begin with a dot too.
+        return name.startswith(".Trash-") and not self._filesystem.exists(f"{self._file(name)}/{PARTITION_METADATA}")
 
     def future_path(self, partition: TopicPartition, unique: bytes) -> str:
         """Return the path of a future log. Raises `InvalidTopicException` if the name is too long."""
@@ -198,12 +251,12 @@ class LogDirectory:
         return [
             (TopicPartition(match["topic"], int(match["partition"])), self._file(match[0]))
             for match in matches
-            if match
+            if match and self._filesystem.is_directory(self._file(match[0]))
         ]
 
     def is_from_jafka(self, name: str) -> bool:
         """True if a partition directory was written by a Jafka server and not adopted yet."""
-        names = self._filesystem.list(self._file(name))
+        names = list(filter(is_log_file, self._filesystem.list(self._file(name))))
         is_ours = any(one.endswith(".log") for one in names) or PARTITION_METADATA in names
         return not is_ours and any(one.endswith(JAFKA_SUFFIX) for one in names)
 
@@ -213,7 +266,11 @@ class LogDirectory:
 
     def discarded(self) -> list[str]:
         """Return the paths of partition directories that wait for removal."""
-        return [self._file(name) for name in self._filesystem.list(self.path) if name.endswith(DELETE_SUFFIX)]
+        return [
+            self._file(name)
+            for name in self._filesystem.list(self.path)
+            if name.endswith(DELETE_SUFFIX) and re.fullmatch(_INACTIVE_DIRECTORY, name)
+        ]
 
     def read_recovery_points(self) -> dict[TopicPartition, int]:
         return read_offsets(self._filesystem, self._file(RECOVERY_POINTS))
@@ -230,7 +287,8 @@ class LogDirectory:
     def _file(self, name: str) -> str:
         return f"{self.path}/{name}"
 
-    def _read_meta(self) -> MetaProperties | None:
+    def read_meta(self) -> MetaProperties | None:
+        """Read `meta.properties`, if it exists. Raises `DirectoryError`."""
         path = self._file(META_PROPERTIES)
         if not self._filesystem.exists(path):
             return None
@@ -280,6 +338,9 @@ def open_directories(filesystem: FileSystem, paths: Iterable[str]) -> list[LogDi
     opened: list[LogDirectory] = []
     try:
         for path in paths:
+            for other in opened:
+                if other.has_path(os.path.realpath(path)):
+                    raise DirectoryError(f"{other.path} and {path} are the same directory; list it once in log.dirs")
             directory = LogDirectory(filesystem, path)
             directory.open()
             opened.append(directory)
@@ -310,9 +371,9 @@ def check_none_lost(
     An unmounted disk looks like an empty directory, in which the partitions would restart empty.
     """
     lost = set(known) - {found.meta.directory_id for found in directories if found.meta is not None}
-    missing = sorted(str(partition) for partition in without_log) if lost else []
+    missing = list(without_log) if lost else []
     if missing:
-        names = ", ".join(missing[:_MAX_LISTED]) + (", ..." if len(missing) > _MAX_LISTED else "")
+        names = list_partitions(missing)
         ids = " or ".join(format_uuid(one) for one in sorted(lost))
         raise DirectoryError(
             f"the log directory with directory.id={ids} is missing, and {len(missing)} partitions have no "
@@ -326,3 +387,12 @@ def _check_one_owner(directories: list[LogDirectory]) -> None:
     if len(owners) > 1:
         paths = ", ".join(directory.path for directory in directories)
         raise DirectoryError(f"the log directories {paths} belong to different brokers: {sorted(owners)}")
+
+
+def list_partitions(partitions: Collection[TopicPartition]) -> str:
+    """Name the first few partitions, for a message."""
+    return ", ".join(sorted(map(str, partitions))[:_MAX_LISTED]) + (", ..." if len(partitions) > _MAX_LISTED else "")
+
+
+def _parent(path: str) -> str:
+    return os.path.normpath(os.path.join(path, os.pardir))

@@ -18,10 +18,11 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.model import ZERO_TOPIC_ID, TopicPartition
+from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.fs.file_cache import SegmentFile
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LEADER_EPOCHS
@@ -36,7 +37,9 @@ from ottla.storage.log.segment import (
     format_offset,
     walk_batches,
 )
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, CorruptCheckpoint, parse_partition_metadata
+from ottla.storage.logdir.checkpoint_files import (
+    read_topic_id,
+)
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
 
 _log = logging.getLogger(__name__)
@@ -236,7 +239,7 @@ def _recover(filesystem: FileSystem, futures: list[FoundFuture], source: LogDire
         original = source.partition_path(best.partition)
         if not is_newer(filesystem, best.path, original):
             return best
-        target = source.discarded_path(best.partition, _topic_id(filesystem, original), DELETE_SUFFIX)
+        target = source.discarded_path(best.partition, read_topic_id(filesystem, original), DELETE_SUFFIX)
         _rename_for_deletion(filesystem, source, original, target)
     filesystem.rename(best.path, best.directory.partition_path(best.partition))
     filesystem.sync_directory(best.directory.path)
@@ -250,18 +253,9 @@ def _rename_for_deletion(filesystem: FileSystem, directory: LogDirectory, path: 
     filesystem.sync_directory(directory.path)
 
 
-def _topic_id(filesystem: FileSystem, path: str) -> bytes:
-    metadata = f"{path}/{PARTITION_METADATA}"
-    try:
-        return parse_partition_metadata(filesystem.read(metadata).decode("utf-8", "replace"), metadata)
-    except (FileNotFoundError, CorruptCheckpoint):
-        return ZERO_TOPIC_ID
-
-
 def segment_bases(filesystem: FileSystem, directory: str) -> list[int]:
     """Return the base offsets of the segments in a partition's directory. Raises `OSError`."""
-    stems = (name.removesuffix(LOG_SUFFIX) for name in filesystem.list(directory) if name.endswith(LOG_SUFFIX))
-    return sorted(int(stem) for stem in stems if stem.isdecimal())
+    return file_offsets(filesystem.list(directory), LOG_SUFFIX)
 
 
 def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
@@ -280,7 +274,7 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
         if base_offset != kept[-1]:
             if filesystem.size(f"{copy}/{name}") != filesystem.size(f"{original}/{name}"):
                 return False
-        elif _valid_prefix(filesystem, copy, base_offset) < _valid_prefix(filesystem, original, base_offset):
+        elif valid_prefix(filesystem, copy, base_offset) < valid_prefix(filesystem, original, base_offset):
             return False
     return find_log_end(filesystem, copy) > find_log_end(filesystem, original)
 
@@ -288,7 +282,7 @@ def is_newer(filesystem: FileSystem, copy: str, original: str) -> bool:
 def find_log_end(filesystem: FileSystem, directory: str) -> int:
     """Return one past the last good batch of the newest segment of a log; -1 where it has none. Raises `OSError`."""
     bases = segment_bases(filesystem, directory)
-    return _valid_prefix(filesystem, directory, bases[-1]).end_offset if bases else -1
+    return valid_prefix(filesystem, directory, bases[-1]).end_offset if bases else -1
 
 
 class _ValidPrefix(NamedTuple):
@@ -296,7 +290,7 @@ class _ValidPrefix(NamedTuple):
     end_offset: int
 
 
-def _valid_prefix(filesystem: FileSystem, directory: str, base_offset: int) -> _ValidPrefix:
+def valid_prefix(filesystem: FileSystem, directory: str, base_offset: int) -> _ValidPrefix:
     """Return the valid prefix of a closed segment. Raises `OSError`."""
     file = filesystem.open(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
     good = _ValidPrefix(0, base_offset)

@@ -9,16 +9,16 @@ from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.config.topic_settings import JAFKA_FORMAT
+from ottla.errors import KafkaStorageError
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
     HIGH_WATERMARKS,
     LOG_START_OFFSETS,
-    PARTITION_METADATA,
     RECOVERY_POINTS,
     CorruptCheckpoint,
-    parse_partition_metadata,
+    read_topic_id,
 )
 from ottla.storage.logdir.checkpointer import Checkpoint
 from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
@@ -40,6 +40,7 @@ class PartitionLocation:
         "is_failure_logged",
         "is_foreign",
         "is_new",
+        "is_obsolete",
         "is_scanned",
         "log_start_offset",
         "recovery_point",
@@ -52,6 +53,8 @@ class PartitionLocation:
         self.config = config
         self.is_clean = True
         self.is_new = False
+        self.is_obsolete = False
+        """True if the directory belongs to a deleted topic and could not be removed."""
         self.is_created = True
         """False while the directory is waiting to be created; see `creation`."""
         self.is_foreign = False
@@ -63,6 +66,12 @@ class PartitionLocation:
         """True if the log had more than one segment at startup. Valid once `is_scanned`."""
         self.recovery_point = 0
         self.log_start_offset = 0
+
+    def check_usable(self, partition: TopicPartition) -> None:
+        """Raise `KafkaStorageError` rather than serve a deleted topic's records under a new topic of the same name."""
+        if self.is_obsolete:
+            path = self.directory.partition_path(partition)
+            raise KafkaStorageError(f"{path} holds the log of a deleted topic; remove it and restart the broker")
 
     @property
     def has_kafka_format(self) -> bool:
@@ -118,10 +127,8 @@ def read_discarded(filesystem: FileSystem, path: str) -> DiscardedPartition | No
     match = re.fullmatch(_NAME, path.rpartition("/")[2])
     if match is None:
         return None
-    metadata = f"{path}/{PARTITION_METADATA}"
-    try:
-        topic_id = parse_partition_metadata(filesystem.read(metadata).decode("utf-8", "replace"), metadata)
-    except (FileNotFoundError, CorruptCheckpoint):
+    topic_id = read_topic_id(filesystem, path)
+    if topic_id == ZERO_TOPIC_ID:
         topic_id = TopicId(bytes.fromhex(match["id"]))
     return DiscardedPartition(topic_id, int(match["partition"]))
 
@@ -136,7 +143,7 @@ class PartitionScanner:
         self._filesystem = filesystem
         self._directory = directory
         self._config = config
-        self._recovery_points = _read_recovery_points(directory)
+        self._recovery_points = read_recovery_points(directory)
         self._log_start_offsets = directory.read_log_start_offsets()
 
     def find_all(self) -> Iterator[tuple[TopicPartition, PartitionLocation]]:
@@ -147,7 +154,9 @@ class PartitionScanner:
     def find(self, partition: TopicPartition) -> PartitionLocation:
         """Return the location of a partition in this directory."""
         directory = self._directory
-        location = PartitionLocation(directory, self._read_topic_id(partition), self._config)
+        location = PartitionLocation(
+            directory, read_topic_id(self._filesystem, directory.partition_path(partition)), self._config
+        )
         location.is_clean = directory.was_clean
         location.recovery_point = self._recovery_points.get(partition, 0)
         location.log_start_offset = self._log_start_offsets.get(partition, 0)
@@ -156,17 +165,9 @@ class PartitionScanner:
             location.is_clean, location.is_foreign = False, True
         return location
 
-    def _read_topic_id(self, partition: TopicPartition) -> TopicId:
-        """Read `partition.metadata`; a missing or corrupt one is the zero id, which `LogManager.create` replaces."""
-        path = f"{self._directory.partition_path(partition)}/{PARTITION_METADATA}"
-        try:
-            text = self._filesystem.read(path).decode("utf-8", "replace")
-            return parse_partition_metadata(text, path)
-        except (FileNotFoundError, CorruptCheckpoint):
-            return ZERO_TOPIC_ID
 
-
-def _read_recovery_points(directory: LogDirectory) -> Mapping[TopicPartition, int]:
+def read_recovery_points(directory: LogDirectory) -> Mapping[TopicPartition, int]:
+    """Return a directory's recovery points, or none if their checkpoint is corrupt."""
     try:
         return directory.read_recovery_points()
     except CorruptCheckpoint as error:  # recovering more than needed is always safe

@@ -6,18 +6,34 @@ log.
 
 from __future__ import annotations
 
+import errno
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
-from ottla.storage.logdir.directory import STRAY_SUFFIX, DirectoryError, LogDirectory, open_directories
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata, read_topic_id
+from ottla.storage.logdir.directory import (
+    DELETE_SUFFIX,
+    STRAY_SUFFIX,
+    DirectoryError,
+    LogDirectory,
+    list_partitions,
+    open_directories,
+)
 from ottla.storage.partitions.future_log import FoundFuture, recover_futures
-from ottla.storage.partitions.location import DiscardedPartition, PartitionLocation, PartitionScanner, read_discarded
+from ottla.storage.partitions.location import (
+    DiscardedPartition,
+    PartitionLocation,
+    PartitionScanner,
+    read_discarded,
+    read_recovery_points,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -52,7 +68,9 @@ class PartitionRegistry:
 
     def open(self) -> None:
         """Lock the log directories and read their identities. Raises `DirectoryError`."""
-        paths = dict.fromkeys([*self._directory_paths, *([self._metadata_path] if self._metadata_path else [])])
+        paths = list(dict.fromkeys(self._directory_paths))
+        if self._metadata_path and os.path.realpath(self._metadata_path) not in map(os.path.realpath, paths):
+            paths.append(self._metadata_path)
         self.all_directories = open_directories(self._filesystem, paths)
         self.directories = self.all_directories[: len(set(self._directory_paths))]
 
@@ -127,6 +145,34 @@ class PartitionRegistry:
         _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
         return True
 
+    def report_missing(self, expected: Iterable[TopicPartition]) -> None:
+        """Log the partitions in the metadata whose files are gone. As in Kafka, they restart empty."""
+        missing = [partition for partition in expected if not self._has_files(partition)]
+        if not missing:
+            return
+        ends = {one: end for directory in self.directories for one, end in read_recovery_points(directory).items()}
+        for partition in filter(ends.get, missing):
+            _log.error(
+                "the log of %s is missing and restarts empty; it had records up to offset %d. "
+                "To keep them, stop the broker and restore the partition directory",
+                partition,
+                ends[partition],
+            )
+        if others := [partition for partition in missing if not ends.get(partition)]:
+            _log.warning(
+                "the logs of %d partitions are missing and start empty (%s): "
+                "either their creation was interrupted or this copy of the data is incomplete",
+                len(others),
+                list_partitions(others),
+            )
+
+    def _has_files(self, partition: TopicPartition) -> bool:
+        location = self._by_partition.get(partition)
+        return location is not None and (
+            location.topic_id != ZERO_TOPIC_ID
+            or any(map(is_log_file, self._filesystem.list(location.directory.partition_path(partition))))
+        )
+
     # ---- partitions
 
     @property
@@ -157,7 +203,13 @@ class PartitionRegistry:
         """
         location = self.location(partition)
         if not location.is_created:
-            self.make_directory(location.directory.partition_path(partition), location.topic_id)
+            path = location.directory.partition_path(partition)
+            if self._filesystem.exists(path) and read_topic_id(self._filesystem, path) not in (
+                ZERO_TOPIC_ID,
+                location.topic_id,
+            ):
+                raise FileExistsError(f"{path} belongs to another topic, whose name may differ only in case")
+            self.make_directory(path, location.topic_id)
             location.is_created = True
 
     def forget(self, partition: TopicPartition) -> None:
@@ -181,23 +233,50 @@ class PartitionRegistry:
         data = format_partition_metadata(topic_id).encode()
         self._filesystem.replace(f"{path}/{PARTITION_METADATA}", data, durable=False)
 
-    def remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
+    def remove_and_rename(
+        self, partition: TopicPartition, suffix: str, sync_metadata: Callable[[], None] | None = None
+    ) -> str:
         """Unregister a closed partition, rename its directory with `suffix` and return the new path.
 
-        Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
+        A mount point cannot be renamed, so a deleted one is emptied after `sync_metadata` has made the deletion
+        durable. Raises `UnknownTopicOrPartition`, `KafkaStorageError`.
         """
         location = self.location(partition)
+        path = location.directory.partition_path(partition)
         target = location.directory.discarded_path(partition, location.topic_id, suffix)
-        if location.is_created:
-            try:
-                self._filesystem.remove_tree(target)
-                self._filesystem.rename(location.directory.partition_path(partition), target)
-            except FileNotFoundError:
-                _log.warning("%s: its directory was already deleted", partition)
-            except OSError as error:
-                raise KafkaStorageError(f"{partition} cannot be removed: {error}") from error
+        location.is_obsolete = True
+        try:
+            if location.is_created and not self._rename(path, target):
+                if suffix != DELETE_SUFFIX or sync_metadata is None:
+                    raise KafkaStorageError(f"{path} is a mount point with another topic's log; empty it")
+                sync_metadata()
+                self._empty(path)
+                self.prefer(partition, location.directory)
+        except OSError as error:
+            raise KafkaStorageError(f"{partition} cannot be removed: {error}") from error
         self.forget(partition)
         return target
+
+    def _rename(self, path: str, target: str) -> bool:
+        """Rename a partition directory. Returns False if it is a mount point."""
+        try:
+            self._filesystem.remove_tree(target)
+            self._filesystem.rename(path, target)
+        except FileNotFoundError:
+            _log.warning("%s was already deleted", path)
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+            return False
+        return True
+
+    def _empty(self, path: str) -> None:
+        """Delete a log's files. The topic id goes last, so that no new topic adopts what a crash leaves."""
+        for name in self._filesystem.list(path):
+            if is_log_file(name) and name != PARTITION_METADATA:
+                self._filesystem.remove(f"{path}/{name}")
+        self._filesystem.sync_directory(path)
+        self._filesystem.remove(f"{path}/{PARTITION_METADATA}")
 
     def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
         """Record a partition's new log directory."""
@@ -209,7 +288,7 @@ class PartitionRegistry:
     def directory_at(self, path: str) -> LogDirectory:
         """Return a directory that accepts partitions. Raises `LogDirNotFound`, `InvalidReplicaAssignment`."""
         for directory in self.directories:
-            if directory.path == path:
+            if directory.has_path(path):
                 if directory.is_cordoned:
                     raise InvalidReplicaAssignment(f"Log directory {path} is cordoned")
                 return directory

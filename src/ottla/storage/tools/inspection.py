@@ -13,6 +13,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Sync
 from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
@@ -91,7 +92,7 @@ def _describe_partition(
 ) -> dict[str, Any]:
     name = path.rpartition("/")[2]
     topic, _, number = name.rpartition("-")
-    files = filesystem.list(path)
+    files = list(filter(is_log_file, filesystem.list(path)))
     suffix = LOG_SUFFIX if any(file.endswith(LOG_SUFFIX) for file in files) else JAFKA_SUFFIX
     logs = sorted(file for file in files if file.endswith(suffix))
     try:
@@ -140,7 +141,7 @@ def repair_partition(filesystem: FileSystem, path: str) -> int:
 
 
 def _is_jafka(filesystem: FileSystem, path: str) -> bool:
-    names = filesystem.list(path)
+    names = list(filter(is_log_file, filesystem.list(path)))
     return any(name.endswith(JAFKA_SUFFIX) for name in names) and not any(name.endswith(LOG_SUFFIX) for name in names)
 
 

@@ -14,6 +14,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, marker_of
 from ottla.records.jafka_reading import count_records
 from ottla.records.legacy import LegacyBatch
+from ottla.storage.fs.file_names import file_offsets, is_log_file
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.jafka.segment import find_starts, segment_path, walk_file
 from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
@@ -55,8 +56,8 @@ class _Checked(NamedTuple):
 
 def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
     """Yield the problems in a partition's directory, oldest segment first. Raises `OSError`."""
-    names = set(filesystem.list(directory))
-    bases = sorted(int(name.removesuffix(LOG_SUFFIX)) for name in names if _is_log(name))
+    names = set(filter(is_log_file, filesystem.list(directory)))
+    bases = file_offsets(names, LOG_SUFFIX)
     is_cut = False
     for base_offset, following in zip(bases, [*bases[1:], _ANY_OFFSET], strict=False):
         stem = f"{directory}/{format_offset(base_offset)}"
@@ -202,7 +203,3 @@ def _read_jafka_segment(filesystem: FileSystem, path: str, size_bytes: int) -> t
     finally:
         file.close()
     return whole_bytes, "incomplete message"
-
-
-def _is_log(name: str) -> bool:
-    return name.endswith(LOG_SUFFIX) and name.removesuffix(LOG_SUFFIX).isdecimal()

@@ -1,0 +1,49 @@
+"""Which logs a broker's directories should contain, according to the cluster metadata."""
+
+from __future__ import annotations
+
+from ottla.broker.metadata.refusal import MetadataRefused
+from ottla.broker.metadata.state import MetadataState
+from ottla.engines.local import assigned_partitions
+from ottla.errors import KafkaError
+from ottla.protocol.primitives import DecodeError
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.kraft.log import METADATA_PARTITION
+from ottla.storage.kraft.segments import MetadataSegments
+from ottla.storage.kraft.snapshots import check_batches, parse_snapshot_name
+from ottla.storage.logdir.directory import DirectoryError, LogDirectory
+from ottla.storage.tools.completeness import ExpectedLogs
+
+
+def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None:
+    """Replay a log directory's metadata offline. Returns None if it is absent or unreadable."""
+    directory = LogDirectory(filesystem, path)
+    try:
+        meta = directory.read_meta()
+        if meta is None:
+            return None
+        state = MetadataState(meta.cluster_id, meta.node_id)
+        _replay(filesystem, directory.partition_path(METADATA_PARTITION), state)
+    except (FileNotFoundError, DirectoryError, KafkaError, MetadataRefused, DecodeError):
+        return None
+    registration = state.broker(meta.node_id)
+    if registration is None:
+        return None
+    return ExpectedLogs(
+        partitions=set(assigned_partitions(state, meta.node_id)),
+        compacted_topics={
+            topic.name for topic in state.topics() if "compact" in topic.configs.get("cleanup.policy", "")
+        },
+        is_only_directory=list(registration.log_dirs) == [meta.directory_id],
+    )
+
+
+def _replay(filesystem: FileSystem, path: str, state: MetadataState) -> None:
+    snapshot = max(filter(None, map(parse_snapshot_name, filesystem.list(path))), default=None)
+    batches = [] if snapshot is None else check_batches(filesystem.read(f"{path}/{snapshot.file_name}"), path)
+    for chunk in MetadataSegments(filesystem, path).read(0 if snapshot is None else snapshot.end_offset, None):
+        batches += chunk
+    for batch in batches:
+        if not batch.is_control:
+            for record in batch.records():
+                state.replay(record.value or b"")

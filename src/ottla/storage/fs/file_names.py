@@ -1,0 +1,29 @@
+"""Tells a log's files from others in a partition directory, such as `gc.log` or macOS's `._*` files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+OFFSET_DIGITS: Final = 20
+"""Digits of an offset in a file name."""
+
+_MAX_OFFSET: Final = 2**63 - 1
+_LOG_FILE: Final = (
+    r"(?:[0-9]{20}(?:\.(?:log|index|timeindex|txnindex|snapshot|jafka)|-[0-9]{10}\.checkpoint)"
+    r"|partition\.metadata|leader-epoch-checkpoint|quorum-state|recovery-point|flush-failed|jafka\.positions)"
+    r"(?:\.(?:deleted|cleaned|swap|tmp))*|moved(?:\.tmp)+"
+)
+
+
+def file_offsets(names: Iterable[str], suffix: str) -> list[int]:
+    """Return the sorted offsets of the files named `<20 digits><suffix>`."""
+    stems = (name.removesuffix(suffix) for name in names if name.endswith(suffix))
+    offsets = (int(stem) for stem in stems if len(stem) == OFFSET_DIGITS and stem.isascii() and stem.isdecimal())
+    return sorted(offset for offset in offsets if offset <= _MAX_OFFSET)
+
+
+def is_log_file(name: str) -> bool:
+    """True for a name that a broker creates in a partition directory."""
+    return re.fullmatch(_LOG_FILE, name) is not None

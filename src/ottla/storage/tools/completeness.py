@@ -1,0 +1,114 @@
+"""Finds what an incomplete copy of a log directory lacks: partition directories, segments and the ends of logs.
+
+The remaining files can be perfectly valid, so they are compared with the checkpoints and the cluster metadata.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from ottla.model import TopicPartition
+from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
+from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
+from ottla.storage.logdir.directory import META_PROPERTIES, LogDirectory
+from ottla.storage.partitions.future_log import find_log_end, valid_prefix
+from ottla.storage.partitions.location import read_recovery_points
+from ottla.storage.tools.verify import Finding
+
+
+class ExpectedLogs(NamedTuple):
+    """The broker's partitions according to the cluster metadata."""
+
+    partitions: Collection[TopicPartition]
+    compacted_topics: Collection[str]
+    is_only_directory: bool
+    """True if the broker has no other log directory that could hold them."""
+
+
+def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | None) -> Iterator[Finding]:
+    """Yield the data that a log directory lacks. `expected` is None without metadata. Raises `OSError`."""
+    directory = LogDirectory(filesystem, path)
+    directory.read_clean_shutdown()
+    if not filesystem.exists(f"{path}/{META_PROPERTIES}") and filesystem.exists(f"{path}/{RECOVERY_POINTS}"):
+        yield Finding(f"{path}/{META_PROPERTIES}", "is missing")
+    recovery_points = read_recovery_points(directory)
+    present = set(directory.partitions())
+    for partition in sorted(_required(directory, recovery_points, expected) - present):
+        end = recovery_points.get(partition)
+        detail = f"; it had records up to offset {end}" if end else ""
+        yield Finding(directory.partition_path(partition), f"the partition directory is missing{detail}")
+    contiguous = _never_compacted(directory, expected)
+    for partition in sorted(present):
+        log_path = directory.partition_path(partition)
+        yield from _missing_segments(filesystem, log_path, directory.was_clean, partition in contiguous)
+        yield from _missing_end(filesystem, log_path, recovery_points.get(partition, 0))
+
+
+def lower_recovery_points(filesystem: FileSystem, path: str, truncated: Collection[str]) -> None:
+    """Checkpoint the new ends of the partition directories that a repair truncated. Raises `OSError`."""
+    directory = LogDirectory(filesystem, path)
+    recovery_points = read_recovery_points(directory)
+    lowered = {
+        partition: min(offset, max(find_log_end(filesystem, directory.partition_path(partition)), 0))
+        for partition, offset in recovery_points.items()
+        if directory.partition_path(partition) in truncated
+    }
+    if lowered:
+        directory.write_checkpoint(RECOVERY_POINTS, {**recovery_points, **lowered})
+
+
+def _required(
+    directory: LogDirectory, checkpointed: Collection[TopicPartition], expected: ExpectedLogs | None
+) -> set[TopicPartition]:
+    if expected is not None and expected.is_only_directory:
+        return set(expected.partitions)
+    # After a crash, the checkpoint can still list a partition that was just deleted or moved.
+    removed = set() if directory.was_clean else {path.rpartition(".")[0] for path in directory.discarded()}
+    return {
+        partition
+        for partition in checkpointed
+        if directory.partition_path(partition) not in removed and (expected is None or partition in expected.partitions)
+    }
+
+
+def _never_compacted(directory: LogDirectory, expected: ExpectedLogs | None) -> set[TopicPartition]:
+    if expected is None:
+        return set()
+    try:
+        cleaned = directory.read_clean_offsets()
+    except CorruptCheckpoint:
+        return set()
+    return {one for one in expected.partitions if one not in cleaned and one.topic not in expected.compacted_topics}
+
+
+def _missing_segments(filesystem: FileSystem, path: str, was_clean: bool, is_contiguous: bool) -> Iterator[Finding]:
+    names = filesystem.list(path)
+    bases = file_offsets(names, LOG_SUFFIX)
+    missing: set[int] = set()
+    if was_clean:  # a crash during retention also leaves indexes without a segment
+        missing = set(file_offsets(names, OFFSET_INDEX_SUFFIX)).difference(bases)
+    if is_contiguous:
+        for base_offset, following in pairwise(bases):
+            end = _end_if_intact(filesystem, path, base_offset)
+            if end is not None and end < following:
+                missing.add(end)
+    for offset in sorted(missing):
+        yield Finding(f"{path}/{format_offset(offset)}{LOG_SUFFIX}", f"records from offset {offset} are missing")
+
+
+def _missing_end(filesystem: FileSystem, path: str, recovery_point: int) -> Iterator[Finding]:
+    bases = file_offsets(filesystem.list(path), LOG_SUFFIX)
+    end = _end_if_intact(filesystem, path, bases[-1]) if bases else 0
+    if end is not None and end < recovery_point:
+        yield Finding(path, f"records are missing: the log ends at offset {end} (expected at least {recovery_point})")
+
+
+def _end_if_intact(filesystem: FileSystem, path: str, base_offset: int) -> int | None:
+    """Return a segment's end offset, or None if it is corrupt, which `verify_partition` reports."""
+    prefix = valid_prefix(filesystem, path, base_offset)
+    is_intact = prefix.size_bytes == filesystem.size(f"{path}/{format_offset(base_offset)}{LOG_SUFFIX}")
+    return prefix.end_offset if is_intact else None

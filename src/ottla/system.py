@@ -1,0 +1,152 @@
+"""The system calls that differ between Linux and macOS, each with its fallback.
+
+This module can be imported on Windows, where only the client works. It is never compiled, so that features are detected
+on the machine that runs it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+import sys
+from typing import Final
+
+if sys.platform != "win32":
+    import fcntl
+    import resource
+
+IS_WINDOWS: Final = sys.platform == "win32"
+_IS_LINUX: Final = sys.platform == "linux"
+
+HAS_KERNEL_AIO: Final = _IS_LINUX
+"""Whether the kernel can run fsyncs asynchronously. Otherwise threads do."""
+
+WINDOWS_MESSAGE: Final = "the broker and the file tools do not run on Windows; use WSL (wsl --install) or a container"
+
+_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENOTTY})
+_RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
+
+_FLOCK: Final = struct.Struct("@hhqqi0q")
+"""Linux's `struct flock`: type, whence, start, length (0: the whole file), process id."""
+_SPACE_RESV: Final = struct.Struct("hhqqiI4i")
+"""`struct space_resv` of linux/falloc.h: type, whence, start, length, and unused fields."""
+_FS_IOC_RESVSP: Final = 1 << 30 | _SPACE_RESV.size << 16 | ord("X") << 8 | 40
+"""A few old architectures encode requests differently and reject this one as unknown."""
+
+_DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
+"""Linux's default `fs.nr_open`, and macOS's `OPEN_MAX`. Either applies even if the hard limit is unlimited."""
+
+
+def sync_data(descriptor: int) -> None:
+    """Make a file's data and size survive a power loss. Raises `OSError`."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(descriptor)
+    else:
+        sync_all(descriptor)
+
+
+def sync_all(descriptor: int) -> None:
+    """Make a file or directory survive a power loss, including its metadata. Raises `OSError`."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # on macOS, fsync leaves data in the drive's cache
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # an I/O error must not be hidden by a second attempt
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def try_lock(descriptor: int, *, is_shared: bool) -> bool:
+    """Lock an open file, which must be writable unless `is_shared`. Returns False if another holder conflicts.
+
+    The lock belongs to the descriptor, so it also excludes brokers in this process. Both kinds used here conflict with
+    the `fcntl` lock that Kafka takes: open file description locks on Linux, and `flock` on macOS and the BSDs.
+    """
+    try:
+        if _IS_LINUX and hasattr(fcntl, "F_OFD_SETLK"):
+            kind = fcntl.F_RDLCK if is_shared else fcntl.F_WRLCK
+            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
+        else:
+            fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+def preallocate(descriptor: int, size_bytes: int) -> None:
+    """Reserve blocks for a file, where supported. Raises `OSError` if the disk is full.
+
+    Unlike `posix_fallocate` and Kafka's preallocation, this keeps the file size, so a crash leaves no trailing zeros.
+    """
+    if not _IS_LINUX:
+        return
+    try:
+        fcntl.ioctl(descriptor, _FS_IOC_RESVSP, _SPACE_RESV.pack(0, os.SEEK_SET, 0, size_bytes, 0, 0, 0, 0, 0, 0))
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+
+
+def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:
+    """Return False if the first or last byte of a range is known not to be in the page cache."""
+    if _RWF_NOWAIT:
+        probe = [bytearray(1)]
+        try:
+            os.preadv(descriptor, probe, position, _RWF_NOWAIT)
+            os.preadv(descriptor, probe, position + size_bytes - 1, _RWF_NOWAIT)
+        except OSError as error:  # other errors mean that the file system cannot tell
+            return not isinstance(error, BlockingIOError)
+    return True
+
+
+def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes: int) -> int:
+    """Send a file range to a non-blocking socket without copying it.
+
+    Returns:
+        The number of bytes sent. After 0 the caller must copy instead: the socket is full, the file has ended, or the
+        system or file system lacks Linux's `sendfile`.
+
+    Raises:
+        OSError: The connection or the disk failed.
+    """
+    if not _IS_LINUX:
+        return 0
+    try:
+        return os.sendfile(socket_descriptor, descriptor, position, size_bytes)
+    except OSError as error:
+        if isinstance(error, BlockingIOError) or error.errno in _UNSUPPORTED:
+            return 0
+        raise
+
+
+def anonymous_file() -> int:
+    """Return the descriptor of a new file without a name, in memory if possible. Raises `OSError`."""
+    if hasattr(os, "memfd_create"):
+        return int(os.memfd_create("ottla"))
+    import tempfile  # slow to import
+
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
+def descriptor_limit() -> int:
+    """Return how many files this process may have open."""
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def raise_descriptor_limit() -> int:
+    """Raise the soft limit on open files as far as the system allows, and return it."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for ceiling in _DESCRIPTOR_CEILINGS:
+        wanted = ceiling if hard == resource.RLIM_INFINITY else min(hard, ceiling)
+        if soft == resource.RLIM_INFINITY or soft >= wanted:
+            break
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (OSError, ValueError):
+            continue
+        return wanted
+    return soft
