@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.runtime.time_slices import at_once
 from ottla.dialects.kafka.handlers import (
     describe_cluster,
     describe_topic_partitions,
@@ -14,6 +15,7 @@ from ottla.dialects.kafka.handlers import (
     init_producer_id,
     metadata,
 )
+from ottla.errors import NotCoordinator
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla.protocol.messages.describe_topic_partitions import Cursor, DescribeTopicPartitionsRequest, TopicRequest
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -134,7 +136,7 @@ def test_the_cluster_is_told_with_its_only_broker(bench: Bench) -> None:
 
 def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(bench: Bench) -> None:
     first = bench.ask(init_producer_id, InitProducerIdRequest(transactional_id=None), 4)
-    second = init_producer_id.handle(InitProducerIdRequest(transactional_id=None), bench.context(4))
+    second = at_once(init_producer_id.handle(InitProducerIdRequest(transactional_id=None), bench.context(4)))
     assert isinstance(second, InitProducerIdResponse), "it did not wait"
     assert (first.error_code, first.producer_id, first.producer_epoch) == (NONE, 0, 0)
     assert (second.producer_id, second.producer_epoch) == (1, 0)
@@ -143,7 +145,7 @@ def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(bench: Benc
 @pytest.mark.parametrize(
     ("request_", "code"),
     [
-        (InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=60_000), NOT_AVAILABLE),
+        (InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=60_000), NotCoordinator.code),
         (InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=0), BAD_TIMEOUT),
         (InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=900_001), BAD_TIMEOUT),
         (InitProducerIdRequest(transactional_id="", transaction_timeout_ms=0), INVALID_REQUEST),
@@ -158,7 +160,6 @@ def test_a_producer_id_is_refused_as_by_kafka(bench: Bench, request_: InitProduc
 @pytest.mark.parametrize(
     ("key_type", "key", "version", "code"),
     [
-        (1, "x", 4, NOT_AVAILABLE),
         (2, "g:AAAAAAAAAAAAAAAAAAAABQ:0", 6, NOT_AVAILABLE),
         (2, "g:AAAAAAAAAAAAAAAAAAAABQ:0", 5, INVALID_REQUEST),
         (2, "g:no-id:0", 6, INVALID_REQUEST),
@@ -166,9 +167,7 @@ def test_a_producer_id_is_refused_as_by_kafka(bench: Bench, request_: InitProduc
         (9, "g", 6, INVALID_REQUEST),
     ],
 )
-def test_nobody_coordinates_transactions_and_share_groups_yet(
-    bench: Bench, key_type: int, key: str, version: int, code: int
-) -> None:
+def test_nobody_coordinates_share_groups_yet(bench: Bench, key_type: int, key: str, version: int, code: int) -> None:
     request = FindCoordinatorRequest(key_type=key_type, coordinator_keys=[key])
     (row,) = bench.ask(find_coordinator, request, version).coordinators
     assert (row.key, row.error_code, row.node_id, row.host, row.port) == (key, code, -1, "", -1)
