@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, environment_properties, parse_overrides
-from ottla.config.properties import read_properties
+from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import Source, merge_sources
 from ottla.storage.logdir.directory import META_PROPERTIES
 
@@ -28,7 +28,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     config = BrokerConfig.from_properties(properties)
     if options.container is not None and _holds_unused_data(options.container, config):
         warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
-    config.warnings[:0] = warnings
+    config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
     return config
 
 

@@ -142,6 +142,8 @@ PROPERTIES: Final[Mapping[str, Property]] = {
     "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
     "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
     "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
+    "transactional.id": Property("producer", lambda text: text or None),
+    "transaction.timeout.ms": Property("producer", _integer(1)),
     "auto.offset.reset": Property("fetch", _offset_reset),
     "check.crcs": Property("fetch", _BOOLEAN),
     "client.rack": Property("fetch", str),

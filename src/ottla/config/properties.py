@@ -1,15 +1,15 @@
 r"""Java's `.properties` format, as `java.util.Properties` reads it.
 
-A logical line is a key, a separator (`=`, `:` or blanks) and a value; a backslash at the end of a line joins the next,
-whose leading blanks do not count; `#` and `!` begin comments; `\t`, `\n`, `\r`, `\f` and `\uXXXX` mean what they mean
-in Java and any other escaped character means itself. Of a key that stands twice the last value holds. What the keys
-mean is left to `broker_config`.
+A logical line is a key, a separator (`=`, `:` or whitespace) and a value. A trailing backslash continues it on the next
+line, whose indentation is ignored. `#` and `!` start comment lines. `\t`, `\n`, `\r`, `\f` and `\uXXXX` are escapes as
+in Java; any other escaped character stands for itself. The last value of a repeated key wins.
 """
 
 from __future__ import annotations
 
 import codecs
 import os
+import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -58,6 +58,15 @@ def decode_properties(data: bytes) -> dict[str, str]:
     return parse_properties(text)
 
 
+def syntax_warnings(properties: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each value with shell-style quotes or a trailing comment. Values are never shown."""
+    for key, value in properties.items():
+        if re.fullmatch(r"([\"']).*\1", value.strip()):
+            yield f"{key}: the surrounding quotes are part of the value; remove them unless that is intended"
+        elif re.search(r"[ \t]#", value):
+            yield f"{key}: the text after '#' is part of the value; a comment needs its own line"
+
+
 def format_properties(properties: Mapping[str, str]) -> str:
     """Return text that `parse_properties` reads back as `properties`."""
     in_values = {ord("\\"): "\\\\", 0: "\\u0000"} | {ord(raw): "\\" + letter for letter, raw in ESCAPES.items()}
@@ -91,7 +100,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
                 continue
             joined, first = "", number
         joined += line
-        if _ends_open(line):
+        if _is_continued(line):
             joined = joined[:-1]
             continue
         yield first, joined
@@ -100,7 +109,7 @@ def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
         yield first, joined
 
 
-def _ends_open(line: str) -> bool:
+def _is_continued(line: str) -> bool:
     """True when the last backslash is not itself escaped."""
     return (len(line) - len(line.rstrip("\\"))) % 2 == 1
 
@@ -141,11 +150,11 @@ def _unescape(text: str, number: int) -> str:
             position += UNICODE_DIGITS
         else:
             out.append(ESCAPES.get(escaped, escaped))
-    # Java's characters are UTF-16 units, so what lies beyond the first plane comes as a pair of escapes.
+    # Java's characters are UTF-16 units, so a supplementary character is written as two escapes.
     return "".join(out).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def _code_point(digits: str, number: int) -> str:
     if len(digits) != UNICODE_DIGITS or not all(digit in "0123456789abcdefABCDEF" for digit in digits):
-        raise ConfigError(f"line {number}: \\u{digits} is not a character (four hexadecimal digits are)")
+        raise ConfigError(f"line {number}: \\u{digits} is not a character; expected four hexadecimal digits")
     return chr(int(digits, 16))

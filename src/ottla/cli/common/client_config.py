@@ -19,7 +19,7 @@ from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.profiles import read_profile
 from ottla.client.properties import PROPERTIES, ClientProperties
-from ottla.config.properties import read_properties
+from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
 
 _SOURCES: Final = "ottla.property_sources"
@@ -31,6 +31,9 @@ def load_properties(profile: str | None, files: Sequence[str], overrides: Mappin
         sources = [*([read_profile(profile)] if profile else []), *map(read_properties, files), overrides]
     except OSError as error:
         raise click.UsageError(f"cannot read {describe_os_error(error)}") from None
+    for source in sources:
+        for warning in syntax_warnings(source):
+            warn(warning)
     click.get_current_context().meta[_SOURCES] = sources
     properties = client_properties()
     warn_ignored(properties)

@@ -289,6 +289,8 @@ def producer_settings(**defaults: Any) -> ProducerSettings:
     from ottla.client.producer.producer import ProducerSettings
 
     properties = client_properties(**_PRODUCER_FLAGS)
+    if properties.get("transactional.id"):
+        raise click.UsageError("this command does not use transactions; override with -X transactional.id=")
     return properties.producer_settings(ProducerSettings(**{"max_request_size": MAX_REQUEST_BYTES, **defaults}))
 
 

@@ -59,6 +59,7 @@ class GroupReader(RebalanceListener):
             settings=fetch,
             group=replace(group, enable_auto_commit=False),  # it would commit records that are not written yet
             cluster=cluster_settings(),
+            on_retry=self._outages.report,
         )
         self._group = group
         self._write = write

@@ -52,7 +52,7 @@ class StandaloneReader:
 
     def __init__(self, bootstrap: str, fetch: FetchSettings, wanted: Range, write: Writer, *, is_quiet: bool) -> None:
         self._outages = Outages()
-        self._consumer = Consumer(bootstrap, settings=fetch, cluster=cluster_settings())
+        self._consumer = Consumer(bootstrap, settings=fetch, cluster=cluster_settings(), on_retry=self._outages.report)
         self._range = wanted
         self._write = write
         self._is_quiet = is_quiet

@@ -19,6 +19,7 @@ _RECORD_FIELDS: Final = frozenset(
 )
 _HEADER_FIELDS: Final = frozenset({"name", "value", "value_base64"})
 _MAX_WARNED_FIELDS: Final = 20
+_LIKELY_SECONDS: Final = range(10**9, 10**10)
 
 
 @dataclass(slots=True)
@@ -71,6 +72,9 @@ class JsonParser:
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
         partition = _integer(fields, "partition", 0, MAX_PARTITIONS) if self._keep_partition else None
         timestamp_ms = _integer(fields, "timestamp_ms", NO_TIMESTAMP_MS, MAX_TIMESTAMP_MS)
+        if timestamp_ms is not None and timestamp_ms in _LIKELY_SECONDS and "timestamp_ms" not in self._warned:
+            self._warned.add("timestamp_ms")
+            warn(f"{where}: timestamp_ms {timestamp_ms} is in 1970, so retention may delete the record; is it seconds?")
         return InputRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,
