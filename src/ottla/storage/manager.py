@@ -44,6 +44,7 @@ from ottla.storage.flush.flusher import Flusher, flush_concurrency
 from ottla.storage.formats import LogFormats, segment_suffix
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
@@ -252,7 +253,7 @@ class LogManager:
             log.discard(UnknownTopicOrPartition(f"{partition} was deleted"))
         for log_format in self.formats.loaded():
             log_format.discard(partition)
-        target = self._registry.remove_and_rename(partition, suffix)
+        target = self._registry.remove_and_rename(partition, suffix, self.loader.sync_metadata)
         self._maintenance.forget(partition)
         return target
 
@@ -383,7 +384,7 @@ class LogManager:
         suffix = segment_suffix(location.config)
         filesystem = self._context.filesystem
         try:
-            segments = [name for name in filesystem.list(path) if name.endswith(suffix)]
+            segments = [name for name in filesystem.list(path) if name.endswith(suffix) and is_log_file(name)]
             return sum(filesystem.size(f"{path}/{name}") for name in segments)
         except OSError as error:
             raise KafkaStorageError(f"cannot read the size of {partition}: {error}") from error

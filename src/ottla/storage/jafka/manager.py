@@ -88,6 +88,7 @@ class JafkaLogs:
         log = self._topic_logs.get(partition)
         if log is None:
             location = self._registry.location(partition)
+            location.check_usable(partition)
             path = location.directory.partition_path(partition)
             try:
                 names = self._loader.take_new_paths(partition)
@@ -112,6 +113,7 @@ class JafkaLogs:
             if self._moves.destination_of(partition) is not None:
                 raise KafkaStorageError(f"{partition} is moving; its Jafka mirror can be created after the move")
             self._loader.ensure_created(partition)
+            location.check_usable(partition)
             path = location.directory.partition_path(partition)
             try:
                 log = JafkaMirror(self._context, path, location.config, self._settings, kafka_offset=kafka_offset)

@@ -17,6 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -70,6 +71,8 @@ def find_metadata_directory(
 
     Raises `DirectoryError` if several have one, or if it is not in `wanted`.
     """
+    if wanted:
+        wanted = next((one.path for one in directories if one.has_path(os.path.realpath(wanted))), wanted)
     candidates = [found for found in directories if filesystem.exists(found.partition_path(METADATA_PARTITION))]
     if len(candidates) > 1:
         paths = " and ".join(directory.path for directory in candidates)
