@@ -141,6 +141,7 @@ lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	PYTHONPATH=src $(BIN)/lint-imports
 
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
