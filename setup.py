@@ -64,6 +64,7 @@ COMPILED: Final = (
     "broker/runtime/loop.py",
     "broker/runtime/purgatory.py",
     "broker/runtime/time_slices.py",
+    "broker/security/authorizer.py",
     "dialects/stream.py",
     "dialects/kafka/admission.py",
     "dialects/kafka/responses.py",

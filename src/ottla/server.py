@@ -22,6 +22,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.dialects.choice import Dialects
 from ottla.dialects.connection_gate import ConnectionGate
+from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
 from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
@@ -51,6 +52,8 @@ class Server:
         self.config = config
         self.clock: Clock = clock if clock is not None else SystemClock()
         self._is_read_only = is_read_only
+        self.admission = Admission()
+        """Where interceptors of Kafka requests attach."""
         self.listeners: list[Listener] = []
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
@@ -131,9 +134,10 @@ class Server:
 
     async def _bind(self, broker: Broker) -> None:
         idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)
-        dialects = Dialects(broker, self._engine.jafka_logs)
+        dialects = Dialects(broker, self._engine.jafka_logs, self.admission)
         gate = ConnectionGate(broker.config, self.timers, self.clock, HostNames(self._offload).resolve)
         broker.metadata.settings.watch(gate.configure)
+        gate.follow(broker.image.client_quotas)
         for configured in self.config.listeners:
             dialect = dialects.of(configured)
             listener = Listener(

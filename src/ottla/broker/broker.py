@@ -24,6 +24,7 @@ from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import wait_for
+from ottla.broker.security.authorizer import Authorizer
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -117,6 +118,9 @@ class Broker:
             lambda: 1 + random_below(MAX_SESSION_ID),
             slots=self.config.integer("max.incremental.fetch.session.cache.slots"),
         )
+        self.authorizer: Authorizer | None = None
+        if self.config.text("authorizer.class.name"):
+            self.authorizer = Authorizer(metadata.view.access_rules, self.config)
         self._administration: Administration | None = None
         self._groups: GroupCoordinator | None = None
         self._telemetry: Telemetry | None = None

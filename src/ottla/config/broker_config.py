@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from ottla.acls import parse_super_users
 from ottla.config.broker_settings import (
     BROKER_SETTINGS,
     DYNAMIC_ONLY_SETTINGS,
@@ -29,14 +30,14 @@ from ottla.config.values import ConfigError, Value
 __all__ = ["BrokerConfig", "ConfigError", "environment_properties", "parse_overrides"]
 
 REFUSED: Final = {
-    "authorizer.class.name": "access control lists are not served yet",
-    "super.users": "access control lists are not served yet",
+    "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
     "create.topic.policy.class.name": "policies are Java classes, which cannot run here",
     "alter.config.policy.class.name": "policies are Java classes, which cannot run here",
     "config.providers": "placeholders in values are not replaced",
 }
 """Unsupported settings that are unsafe to ignore. A non-empty value fails startup."""
 
+STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 ENVIRONMENT_PREFIX: Final = "KAFKA_"
 ENVIRONMENT_MARKS: Final = {"_": ".", "__": "_", "___": "-"}
 """How underscores in a variable name map to characters of a setting name."""
@@ -322,6 +323,7 @@ class BrokerConfig:
         if "broker" not in self.items("process.roles"):
             raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
         self.check_limits()
+        self._check_authorizer()
         self._check_topic_defaults()
         self._check_codec("offsets.topic.compression.codec")
         self._check_order("group.min.session.timeout.ms", "group.max.session.timeout.ms")
@@ -330,6 +332,19 @@ class BrokerConfig:
                 self._check_order(f"group.{kind}.min.{middle}.ms", f"group.{kind}.{middle}.ms")
                 self._check_order(f"group.{kind}.{middle}.ms", f"group.{kind}.max.{middle}.ms")
             self._check_heartbeat(kind)
+
+    def _check_authorizer(self) -> None:
+        authorizer = self.text("authorizer.class.name")
+        if authorizer and authorizer != STANDARD_AUTHORIZER:
+            raise ConfigError(
+                f"authorizer.class.name: the Java class {authorizer} cannot run here; use {STANDARD_AUTHORIZER}"
+            )
+        for name in ("super.users", "allow.everyone.if.no.acl.found"):
+            if name in self.raw and not authorizer:
+                self.warnings.append(f"{name} has no effect without authorizer.class.name: all access is allowed")
+        for principal in parse_super_users(self.text("super.users") or ""):
+            if ":" not in principal:
+                raise ConfigError(f"super.users: {principal!r} is not of the form User:NAME; separate entries with ';'")
 
     def check_limits(self) -> None:
         """Reject unusable limits. Raises `ConfigError`."""

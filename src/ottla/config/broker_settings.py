@@ -812,6 +812,9 @@ DYNAMIC_ONLY_SETTINGS: Final[Mapping[str, Setting]] = table(
 
 OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
     [
+        # In Kafka these two belong to the authorizer, so DescribeConfigs does not list them either.
+        Setting("allow.everyone.if.no.acl.found", BOOLEAN, False, None, MEDIUM, READ_ONLY),
+        Setting("super.users", STRING, "", None, MEDIUM, READ_ONLY),
         Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY),
         Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY),
         Setting("ottla.jafka.file.size", LONG, 1_073_741_824, at_least(6), LOW, READ_ONLY),

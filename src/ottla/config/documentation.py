@@ -27,7 +27,6 @@ NO_EARLY_START: Final = "No effect: Ottla opens all listeners when it is ready."
 OWN_CLEANER_BUFFERS: Final = "No effect: the cleaner's memory follows from `log.cleaner.dedupe.buffer.size`."
 NO_AVERAGES: Final = "No effect: the monitoring system computes averages."
 OWN_READS: Final = "No effect: Ottla sizes these reads itself."
-NO_QUOTAS: Final = "No effect: quotas are kept and described, and not enforced yet."
 NO_TRANSACTIONS: Final = "No effect: transactions are not supported."
 NO_SHARE_GROUPS: Final = "No effect: share groups are not supported."
 NO_STREAMS_GROUPS: Final = "No effect: streams groups are not supported."
@@ -83,7 +82,11 @@ BROKER: Final[Mapping[str, str]] = {
         "Samples kept for the throttle on moves between data directories. " + ONE_REPLICA
     ),
     "alter.log.dirs.replication.quota.window.size.seconds": "Duration in seconds of one quota sample. " + ONE_REPLICA,
-    "authorizer.class.name": "The authorizer that enforces ACLs. Not supported, so setting it fails startup.",
+    "authorizer.class.name": (
+        "Set to `org.apache.kafka.metadata.authorizer.StandardAuthorizer` to enforce ACLs. Other classes fail startup."
+    ),
+    "allow.everyone.if.no.acl.found": "Whether the authorizer allows all access to a resource that has no ACL.",
+    "super.users": "Principals that bypass ACLs, separated by semicolons: `User:admin;User:ops`.",
     "auto.create.topics.enable": "Whether a Metadata request creates a missing topic, if the client allows it.",
     "auto.leader.rebalance.enable": (
         "Whether partitions go back to their preferred leaders automatically. " + ONE_REPLICA
@@ -97,7 +100,7 @@ BROKER: Final[Mapping[str, str]] = {
     "broker.session.timeout.ms": (
         "Milliseconds without a heartbeat after which the controller fences a broker. " + OWN_CONTROLLER
     ),
-    "client.quota.callback.class": "Java class that computes quotas. " + NO_JAVA,
+    "client.quota.callback.class": "Java class that computes quotas. Not supported, so setting it fails startup.",
     "config.providers": (
         "Names of providers that replace placeholders in values. Placeholders are not replaced, so setting it fails "
         "startup."
@@ -141,8 +144,8 @@ BROKER: Final[Mapping[str, str]] = {
     "controller.quorum.request.timeout.ms": "Timeout in milliseconds for a request in the quorum. " + OWN_CONTROLLER,
     "controller.quorum.retry.backoff.ms": "Milliseconds before a request in the quorum is retried. " + OWN_CONTROLLER,
     "controller.quorum.voters": "The quorum's voters as id@host:port. " + OWN_CONTROLLER,
-    "controller.quota.window.num": "Samples kept for the quota on creating and deleting partitions. " + NO_QUOTAS,
-    "controller.quota.window.size.seconds": "Duration in seconds of one quota sample. " + NO_QUOTAS,
+    "controller.quota.window.num": "Samples kept for the quota on creating and deleting partitions.",
+    "controller.quota.window.size.seconds": "Duration in seconds of one quota sample.",
     "controller.socket.timeout.ms": "Timeout in milliseconds for a request to the controller. " + OWN_CONTROLLER,
     "cordoned.log.dirs": "Data directories that get no new partitions.",
     "create.topic.policy.class.name": (
@@ -409,7 +412,7 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "queued.max.request.bytes": "Bytes of requests that may wait for a handler; -1 is no limit. " + OWN_BUFFERS,
     "queued.max.requests": "Requests that may wait for a handler before sockets are no longer read. " + OWN_BUFFERS,
-    "quota.window.num": "Number of samples over which rates such as `max.connection.creation.rate` are measured.",
+    "quota.window.num": "Number of samples over which client quotas and connection rates are measured.",
     "quota.window.size.seconds": "Duration in seconds of one quota sample.",
     "remote.fetch.max.wait.ms": "Timeout in milliseconds for a fetch from tiered storage. " + NO_TIERS,
     "remote.list.offsets.request.timeout.ms": (
@@ -904,19 +907,15 @@ CLIENT_METRICS: Final[Mapping[str, str]] = {
 """Settings of client metrics subscriptions."""
 
 QUOTA: Final[Mapping[str, str]] = {
-    "consumer_byte_rate": (
-        "Bytes per second that the consumers may fetch from this broker before they are throttled. " + NO_QUOTAS
-    ),
+    "consumer_byte_rate": ("Bytes per second that the consumers may fetch from this broker before they are throttled."),
     "controller_mutation_rate": (
-        "Partitions per second that may be created and deleted before the client is throttled. " + NO_QUOTAS
+        "Partitions per second that may be created and deleted before the client is throttled."
     ),
-    "producer_byte_rate": (
-        "Bytes per second that the producers may send to this broker before they are throttled. " + NO_QUOTAS
-    ),
+    "producer_byte_rate": ("Bytes per second that the producers may send to this broker before they are throttled."),
     "request_percentage": (
-        "Fraction of a thread's time, in percent, that requests may take before the client is throttled. " + NO_QUOTAS
+        "Fraction of a thread's time, in percent, that requests may take before the client is throttled."
     ),
-    "connection_creation_rate": "Connections per second that an address may open before it is throttled. " + NO_QUOTAS,
+    "connection_creation_rate": "Connections per second that an address may open before it is throttled.",
 }
 """Quotas."""
 

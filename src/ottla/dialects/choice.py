@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.config.listeners import JAFKA, JAFKA_HTTP, LITE, Listener
+from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.random_ids import random_below
@@ -21,12 +22,12 @@ class Dialects:
 
     __slots__ = ("_broker", "_jafka", "_jafka_logs", "_kafka")
 
-    def __init__(self, broker: Broker, jafka_logs: Callable[[], ByteLogs]) -> None:
+    def __init__(self, broker: Broker, jafka_logs: Callable[[], ByteLogs], admission: Admission) -> None:
         """`jafka_logs` returns the Jafka log store. It is called only if a Jafka listener is configured."""
         self._broker = broker
         self._jafka_logs = jafka_logs
         self._jafka: JafkaHandlers | None = None
-        self._kafka = KafkaDialect(broker, broker.config.socket_request_max_bytes)
+        self._kafka = KafkaDialect(broker, broker.config.socket_request_max_bytes, admission)
 
     def of(self, listener: Listener) -> Dialect:
         """Return the dialect of a listener."""

@@ -2,8 +2,8 @@
 
 When the broker or a listener is full, or exceeds `max.connection.creation.rate` (KIP-612), new connections wait unread
 in arrival order. At most `socket.listen.backlog.size` wait; the rest are refused. An address that has reached
-`max.connections.per.ip` or its override is refused. A connection to a separate inter-broker listener evicts the least
-recently active connection of another listener.
+`max.connections.per.ip` or its override, or exceeds its `connection_creation_rate` quota, is refused. A connection to a
+separate inter-broker listener evicts the least recently active connection of another listener.
 
 Changed limits apply to new and waiting connections only. This module opens no sockets.
 """
@@ -17,6 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from ottla.broker.metadata.client_quotas import CONNECTION_RATE, ClientQuotas
+from ottla.broker.security.quotas import Buckets
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT32_MAX
@@ -110,6 +112,10 @@ class ConnectionGate:
         self._per_host_limit = UNLIMITED
         self._overrides: dict[str, int] = {}
         self._per_host: Counter[str] = Counter()
+        self._burst_seconds = max(burst_seconds, 1)
+        self._host_rates: dict[str, int] = {}
+        self._default_host_rate = UNLIMITED
+        self._host_usage = Buckets(clock)
         self.configure(config)
 
     @property
@@ -122,20 +128,45 @@ class ConnectionGate:
         self._limit = config.integer("max.connections")
         self._rate.change(config.integer("max.connection.creation.rate"))
         self._per_host_limit = config.integer("max.connections.per.ip")
-        self._overrides = overrides = {}
-        for host, limit in config.max_connections_per_ip_overrides.items():
-            overrides[canonical_address(host)] = limit
-            if packed_address(host) is None:
-                self._resolve(host, partial(_add_overrides, overrides, limit))
+        self._overrides = self._by_address(config.max_connections_per_ip_overrides)
         for name, slots in self._slots.items():
             slots.limit = config.listener_integer(name, "max.connections")
             slots.rate.change(config.listener_integer(name, "max.connection.creation.rate"))
         self._admit_waiting()
 
+    def follow(self, quotas: ClientQuotas) -> None:
+        """Apply the `connection_creation_rate` quotas, now and after every change."""
+        quotas.watchers.append(partial(self._apply_quotas, quotas))
+        self._apply_quotas(quotas, CONNECTION_RATE)
+
+    def _apply_quotas(self, quotas: ClientQuotas, changed_key: str) -> None:
+        if changed_key == CONNECTION_RATE:
+            rates = quotas.connection_rates()
+            self._default_host_rate = rates.get(None, UNLIMITED)
+            self._host_rates = self._by_address({host: rate for host, rate in rates.items() if host is not None})
+
+    def _by_address(self, limits: dict[str, int]) -> dict[str, int]:
+        """Key limits by canonical address. Those of host names are added once they are resolved."""
+        by_address = {canonical_address(host): limit for host, limit in limits.items()}
+        for host, limit in limits.items():
+            if packed_address(host) is None:
+                self._resolve(host, partial(_add_overrides, by_address, limit))
+        return by_address
+
+    def _charge_quota(self, host: str) -> bool:
+        """Count a new connection, or return False if its address is over its quota."""
+        rate = self._host_rates.get(host, self._default_host_rate)
+        if rate < UNLIMITED:
+            bucket = self._host_usage.get(host, rate, self._burst_seconds)
+            if bucket.throttle_ms(1):
+                return False
+            bucket.level += 1
+        return True
+
     def arrive(self, connection: GatedConnection) -> None:
         """Admit, queue or refuse a new connection."""
         slots = self._slots[connection.listener_name]
-        if len(slots.waiting) >= self._max_waiting:
+        if len(slots.waiting) >= self._max_waiting or not self._charge_quota(connection.host):
             connection.refuse()
             return
         slots.waiting.append(connection)

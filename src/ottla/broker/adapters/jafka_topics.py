@@ -23,12 +23,14 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
+from ottla.broker.metadata.decision import Committed, ResultT
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
+from ottla.engine import Ticket
 from ottla.errors import KafkaError, MessageTooLarge, TopicAlreadyExists, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.records.builder import BatchBuilder
@@ -165,6 +167,8 @@ class JafkaTopics:
     def __init__(self, broker: Broker, logs: ByteLogs, settings: JafkaTopicSettings) -> None:
         self.broker = broker
         self.settings = settings
+        self.metadata_ticket: Ticket | None = None
+        """The ticket of the latest topic change, which also covers the earlier ones."""
         self._logs = logs
         self._unflushed: dict[int, set[ByteLog]] = {}
         """Logs to be flushed when their time comes, by how long they wait."""
@@ -181,13 +185,13 @@ class JafkaTopics:
         """Create a topic, or raise its number of partitions; returns the number then. Raises `KafkaError`."""
         found = self.broker.find_topic(topic)
         if found is None and count:
-            created = self.broker.metadata.create_topics([self.settings.new_topic(topic, count)]).answer[topic]
+            created = self._track(self.broker.metadata.create_topics([self.settings.new_topic(topic, count)]))[topic]
             if not isinstance(created, CreatedTopic):
                 raise created
             return count
         has = 0 if found is None else len(found.partitions)
         if count > has:
-            error = self.broker.metadata.create_partitions([GrownTopic(topic, count)]).answer[topic]
+            error = self._track(self.broker.metadata.create_partitions([GrownTopic(topic, count)]))[topic]
             if isinstance(error, KafkaError):
                 raise error
         return max(count, has)
@@ -197,8 +201,12 @@ class JafkaTopics:
         found = self.broker.find_topic(topic)
         if found is None:
             return 0
-        self.broker.metadata.delete_topics([TopicReference(name=topic)])
+        self._track(self.broker.metadata.delete_topics([TopicReference(name=topic)]))
         return 0 if self.broker.find_topic(topic) is not None else len(found.partitions)
+
+    def _track(self, committed: Committed[ResultT]) -> ResultT:
+        self.metadata_ticket = committed.ticket or self.metadata_ticket
+        return committed.answer
 
     # -- messages -------------------------------------------------------------------------------------------------
 
@@ -230,6 +238,14 @@ class JafkaTopics:
             yield from self._append_batches(partition, messages, walk.pieces, builder.finish())
         else:
             raise UnknownTopicOrPartition("the topic was made anew while messages for it were looked at")
+
+    def produce_durably(self, choose: Callable[[], Partition], message: bytes | memoryview) -> Ticket:
+        """Append one uncompressed message as a record batch, which is flushed at once. Raises `KafkaError`."""
+        limit = self.settings.max_message_bytes
+        (payload,) = SetWalk(message, limit, max_inflated_bytes=limit).take()
+        batch = BatchBuilder()
+        batch.append(self.broker.clock.wall_ms(), None, payload)
+        return self.broker.append(choose(), memoryview(bytearray(batch.build())))
 
     def _append_pieces(
         self, partition: Partition, messages: bytes | memoryview, pieces: Sequence[Piece]

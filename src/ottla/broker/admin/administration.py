@@ -4,6 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from ottla.acls import Acl, AclFilter
+from ottla.broker.metadata.alter_acls import (
+    CreateAclsResults,
+    DeleteAclsResults,
+    decide_create_acls,
+    decide_delete_acls,
+)
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults, decide_alter_client_quotas
 from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramResults, decide_alter_scram_users
 from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
@@ -14,9 +21,11 @@ from ottla.broker.metadata.reassign_partitions import Reassignment, Reassignment
 from ottla.broker.metadata.unregister import decide_unregister_broker, decide_unregister_controller
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
 from ottla.broker.read_only import refuse_change
+from ottla.broker.runtime.time_slices import Steps
 from ottla.engine import ActiveProducer, LogDirectories, LogDirectoryInfo, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
+from ottla.random_ids import random_uuid
 
 
 class Administration:
@@ -79,6 +88,14 @@ class Administration:
         """Return the entities that match, with their quotas. Raises as `ClientQuotas.matching`."""
         quotas = self._metadata.view.client_quotas
         return [(entity, quotas.of(entity)) for entity in quotas.matching(filters, strict=strict)]
+
+    def create_acls(self, acls: Sequence[Acl]) -> Committed[CreateAclsResults]:
+        """Create ACLs. Raises `PolicyViolation`, `KafkaStorageError`."""
+        return self._metadata.commit(decide_create_acls(self._metadata.view, acls, random_uuid))
+
+    def delete_acls(self, filters: Sequence[AclFilter]) -> Steps[Committed[DeleteAclsResults]]:
+        """Delete the ACLs that match any filter. Raises `PolicyViolation`, `KafkaStorageError`."""
+        return self._metadata.commit((yield from decide_delete_acls(self._metadata.view.access_rules, filters)))
 
     def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Committed[ScramResults]:
         """Set and delete SCRAM credentials. Raises `KafkaStorageError`."""

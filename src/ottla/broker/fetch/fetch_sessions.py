@@ -82,11 +82,11 @@ def next_epoch(epoch: int) -> int:
 class FetchContext:
     """The session of one request, if it has one, and which partitions its response includes."""
 
-    __slots__ = ("_epoch", "_is_incremental", "session")
+    __slots__ = ("_epoch", "is_incremental", "session")
 
     def __init__(self, session: FetchSession | None, *, is_incremental: bool) -> None:
         self.session = session
-        self._is_incremental = is_incremental
+        self.is_incremental = is_incremental
         self._epoch = FINAL_EPOCH if session is None else session.epoch
 
     @property
@@ -96,7 +96,7 @@ class FetchContext:
     @property
     def is_overtaken(self) -> bool:
         """Whether the session received a later request while this one was waiting."""
-        return self._is_incremental and self.session is not None and self.session.epoch != self._epoch
+        return self.is_incremental and self.session is not None and self.session.epoch != self._epoch
 
     def include(self, entry: FetchEntry, read: PartitionRead) -> bool:
         """Return whether the response includes this partition, and record it as sent. Call once per entry, in order.
@@ -121,9 +121,9 @@ class FetchContext:
             entry.pending = None  # the next request retries a failed load
         elif entry.idle_read is read:
             session.tracker.active.pop(entry, None)
-        elif read.size_bytes > 0 and self._is_incremental:
+        elif read.size_bytes > 0 and self.is_incremental:
             session.move_to_end(entry)  # so that a busy partition cannot starve the others
-        return has_changed or not self._is_incremental
+        return has_changed or not self.is_incremental
 
 
 class FetchSessions:
@@ -181,6 +181,13 @@ class FetchSessions:
         session.last_used = self._clock.monotonic()
         session.epoch = next_epoch(session.epoch)
         return FetchContext(session, is_incremental=True)
+
+    def discard_response(self, context: FetchContext) -> int:
+        """Return the session id for a response that omits its partitions. A new session is closed, as in Kafka."""
+        if context.is_incremental:
+            return context.session_id
+        self._remove(context.session_id)
+        return NO_SESSION
 
     def _maybe_create(self, requested: dict[PartitionKey, FetchEntry], uses_topic_ids: bool) -> FetchSession | None:
         """Create a session, unless the request is empty or no slot can be freed."""

@@ -5,7 +5,8 @@ An entity is a set of (type, name) pairs, in which the name None is the default 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -15,6 +16,7 @@ from ottla.errors import InvalidRequest, UnsupportedVersion
 USER: Final = "user"
 CLIENT_ID: Final = "client-id"
 IP: Final = "ip"
+CONNECTION_RATE: Final = "connection_creation_rate"
 ENTITY_TYPES: Final = (USER, CLIENT_ID, IP)
 
 QuotaEntity = frozenset[tuple[str, str | None]]
@@ -36,13 +38,46 @@ class QuotaFilter(NamedTuple):
     match: str | None
 
 
+class Limit(NamedTuple):
+    """A rate, and the clients that share it: those with this user and this client id, where None means any."""
+
+    rate: float
+    user: str | None
+    client_id: str | None
+
+
 class ClientQuotas:
     """All quotas by entity and key, built by replay."""
 
-    __slots__ = ("_records",)
+    __slots__ = ("_by_user", "_records", "watchers")
 
     def __init__(self) -> None:
         self._records: dict[QuotaEntity, dict[str, ClientQuotaRecord]] = {}
+        self._by_user: Counter[tuple[str, str | None]] = Counter()  # quotas by key and user; None for any user
+        self.watchers: list[Callable[[str], None]] = []
+        """Called with the key of every changed quota."""
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def may_limit(self, key: str, user: str) -> bool:
+        """Return whether a quota applies to the user with any client id."""
+        return bool(self._by_user.get((key, user)) or self._by_user.get((key, None)))
+
+    def limit(self, key: str, user: str, client_id: str) -> Limit | None:
+        """Return the most specific quota for a client, in Kafka's order of precedence."""
+        if not self.may_limit(key, user):
+            return None
+        for user_part in (((USER, user),), ((USER, None),), ()):
+            for client_part in (((CLIENT_ID, client_id),), ((CLIENT_ID, None),), ()):
+                quotas = self._records.get(frozenset((*user_part, *client_part)))
+                if quotas is not None and key in quotas:
+                    return Limit(quotas[key].value, user if user_part else None, client_id if client_part else None)
+        return None
+
+    def connection_rates(self) -> dict[str | None, int]:
+        """Return the connections per second allowed for each host; the default is under None."""
+        return {one.entity[0].entity_name: int(one.value) for one in self.records() if one.key == CONNECTION_RATE}
 
     def of(self, entity: QuotaEntity) -> Mapping[str, float]:
         """The quotas of exactly this entity, by key."""
@@ -64,12 +99,15 @@ class ClientQuotas:
     def replay(self, record: ClientQuotaRecord) -> None:
         entity = frozenset((part.entity_type, part.entity_name) for part in record.entity)
         quotas = self._records.setdefault(entity, {})
+        self._by_user[record.key, dict(entity).get(USER)] += (not record.remove) - (record.key in quotas)
         if record.remove:
             quotas.pop(record.key, None)
         else:
             quotas[record.key] = record
         if not quotas:
             del self._records[entity]
+        for watcher in self.watchers:
+            watcher(record.key)
 
     def records(self) -> Iterator[ClientQuotaRecord]:
         """Yield the records for a snapshot."""

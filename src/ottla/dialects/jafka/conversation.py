@@ -15,6 +15,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
+from ottla.engine import Ticket
 from ottla.errors import KafkaError
 
 RECEIVE_BYTES: Final = 64 * 1024
@@ -25,7 +26,17 @@ _log = logging.getLogger(__name__)
 class Conversation(ABC):
     """The `Session` of one connection. `buffer` is shared by the listener and emptied after each read."""
 
-    __slots__ = ("_buffer", "_is_finishing", "_is_over", "_peer", "_steps", "_time_slices", "channel", "pending")
+    __slots__ = (
+        "_buffer",
+        "_is_finishing",
+        "_is_over",
+        "_is_syncing",
+        "_peer",
+        "_steps",
+        "_time_slices",
+        "channel",
+        "pending",
+    )
 
     def __init__(self, handlers: JafkaHandlers, buffer: memoryview, channel: Channel, peer: Peer) -> None:
         self._time_slices = handlers.topics.broker.time_slices
@@ -37,6 +48,7 @@ class Conversation(ABC):
         self._peer = peer
         self._is_finishing = False
         self._is_over = False
+        self._is_syncing = False
 
     @abstractmethod
     def take_next(self) -> Steps[None] | None:
@@ -65,7 +77,7 @@ class Conversation(ABC):
 
     def _handle_requests(self) -> None:
         is_first = True
-        while self._steps is not None or self._may_begin():
+        while not self._is_syncing and (self._steps is not None or self._may_begin()):
             if self._steps is None:
                 self._steps = self.take_next()
             if self._steps is None:
@@ -93,6 +105,19 @@ class Conversation(ABC):
                 self.end()
         else:
             self._steps = steps
+
+    def wait_until_durable(self, ticket: Ticket | None) -> Steps[None]:
+        """Suspend the request until a write is durable. Raises the `KafkaError` of a failed write."""
+        if ticket is not None and not ticket.is_durable:
+            self._is_syncing = True
+            ticket.on_done(self._on_synced)
+            yield
+            if ticket.error is not None:
+                raise ticket.error
+
+    def _on_synced(self) -> None:
+        self._is_syncing = False
+        self.resume()
 
     def send(self, response: bytes) -> None:
         if not self._is_over:

@@ -10,10 +10,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from ottla.acls import Operation
 from ottla.broker.adapters.jafka_topics import ByteLog, JafkaTopics
 from ottla.broker.metadata.topic_names import check_not_internal, is_legal_topic_name
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.security.authorizer import require_anonymous
 from ottla.dialects.jafka.codec import (
     Create,
     Delete,
@@ -30,6 +32,7 @@ from ottla.dialects.jafka.codec import (
     encode_offsets,
     encode_several,
 )
+from ottla.engine import Ticket
 from ottla.errors import InvalidTopicException, OffsetOutOfRange, UnknownTopicOrPartition
 
 ANY_PARTITION: Final = -1
@@ -58,37 +61,54 @@ class JafkaHandlers:
         self._random_below = random_below
         self._max_answer_bytes = max_answer_bytes
 
-    def handle(self, request: Request) -> Steps[bytes | None]:
+    def handle(self, request: Request, host: str) -> Steps[bytes | None]:
         """Return a request's response, or None if it has none.
 
         Raises `KafkaError`, `Malformed` or `OSError` to close the connection.
         """
         if isinstance(request, Produce):
-            yield from self.produce(request)
+            yield from self.produce(request, host)
         elif isinstance(request, Fetch):
-            return (yield from self._fetch(request, self._max_answer_bytes))
+            return (yield from self._fetch(request, host, self._max_answer_bytes))
         elif isinstance(request, MultiProduce):
             for produce in request.produces:
-                yield from self.produce(produce)
+                yield from self.produce(produce, host)
                 yield
         elif isinstance(request, MultiFetch):
-            return (yield from self._multi_fetch(request.fetches))
+            return (yield from self._multi_fetch(request.fetches, host))
         elif isinstance(request, Offsets):
+            self._require(host, Operation.DESCRIBE, request.topic)
             return encode_offsets(self._offsets(request))
         elif isinstance(request, Create):
+            is_new = self.topics.broker.find_topic(request.topic) is None
+            self._require(host, Operation.CREATE if is_new else Operation.ALTER, request.topic)
             return encode_count(self._create(request))
         else:
+            self._require(host, Operation.DELETE, request.topic)
             return encode_count(self._delete(request))
         return None
 
-    def produce(self, request: Produce) -> Steps[None]:
-        """Validate and append a message set. Raises `KafkaError` or `OSError`."""
+    def produce(self, request: Produce, host: str, *, is_acknowledged: bool = False) -> Steps[Ticket | None]:
+        """Validate and append a message set. Returns the ticket that an acknowledgement must wait for, if any.
+
+        Raises `KafkaError` or `OSError`.
+        """
+        self._require(host, Operation.WRITE, request.topic)
         _check_name(request.topic)
         check_not_internal(request.topic)
-        yield from self.topics.produce(request.topic, partial(self._choose, request), request.messages)
+        choose = partial(self._choose, request, host)
+        if is_acknowledged and self.topics.broker.config.flushes_before_ack:
+            return self.topics.produce_durably(choose, request.messages)
+        yield from self.topics.produce(request.topic, choose, request.messages)
+        return None
 
-    def _choose(self, request: Produce) -> Partition:
+    def _require(self, host: str, operation: Operation, topic: str) -> None:
+        require_anonymous(self.topics.broker.authorizer, host, operation, topic)
+
+    def _choose(self, request: Produce, host: str) -> Partition:
         """Return the target partition, creating the topic if necessary."""
+        if self.topics.broker.find_topic(request.topic) is None:
+            self._require(host, Operation.CREATE, request.topic)
         number = request.partition
         if number == ANY_PARTITION:
             self.topics.partition(request.topic, 0)  # creates the topic
@@ -96,17 +116,18 @@ class JafkaHandlers:
             number = self._random_below(len(topic.partitions)) if topic is not None else 0
         return self.topics.partition(request.topic, number)
 
-    def _multi_fetch(self, requests: Sequence[Fetch]) -> Steps[bytes]:
+    def _multi_fetch(self, requests: Sequence[Fetch], host: str) -> Steps[bytes]:
         """Run fetches in order, within one shared response size limit."""
         responses: list[bytes] = []
         left_bytes = self._max_answer_bytes
         for request in requests:
-            responses.append((yield from self._fetch(request, left_bytes)))
+            responses.append((yield from self._fetch(request, host, left_bytes)))
             left_bytes = max(0, left_bytes - len(responses[-1]))
             yield
         return encode_several(responses)
 
-    def _fetch(self, request: Fetch, left_bytes: int) -> Steps[bytes]:
+    def _fetch(self, request: Fetch, host: str, left_bytes: int) -> Steps[bytes]:
+        self._require(host, Operation.READ, request.topic)
         if not is_legal_topic_name(request.topic):
             return encode_messages(ErrorCode.UNKNOWN, b"")
         topic = self.topics.broker.find_topic(request.topic)

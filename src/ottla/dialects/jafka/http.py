@@ -14,6 +14,7 @@ from ottla.dialects.jafka.codec import Malformed, Produce, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
+from ottla.errors import TopicAuthorizationFailed
 from ottla.records.jafka import build_set
 
 MAX_HEAD_BYTES: Final = 16 * 1024
@@ -66,7 +67,12 @@ class JafkaHttpSession(Conversation):
         return self._handle(headers, body, is_http_1_0=is_http_1_0)
 
     def _handle(self, headers: dict[str, str], body: bytes, *, is_http_1_0: bool) -> Steps[None]:
-        yield from self._produce(headers, body)
+        try:
+            yield from self._produce(headers, body)
+        except TopicAuthorizationFailed as error:
+            self._send_response("403 Forbidden", str(error).encode(), keep_alive=False)
+            self.end()
+            return
         connection = headers.get("connection", "close" if is_http_1_0 else "keep-alive").lower()
         self._send_response("200 OK", b"OK", keep_alive=connection != "close")
         if connection == "close":
@@ -80,7 +86,10 @@ class JafkaHttpSession(Conversation):
         if not partition.isdecimal() or len(partition) > MAX_DIGITS or int(partition) > MAX_PARTITION:
             raise Malformed(f"{partition!r} is not a valid partition")
         if key == RequestType.PRODUCE.name:
-            yield from self._dialect.handlers.produce(Produce(topic, int(partition), build_set([body])))
+            handlers, request = self._dialect.handlers, Produce(topic, int(partition), build_set([body]))
+            ticket = yield from handlers.produce(request, self._peer.host, is_acknowledged=True)
+            yield from self.wait_until_durable(handlers.topics.metadata_ticket)
+            yield from self.wait_until_durable(ticket)
 
     def _send_response(self, status: str, body: bytes, *, keep_alive: bool) -> None:
         connection = "keep-alive" if keep_alive else "close"

@@ -6,9 +6,14 @@ request pays only for checking `Admission.is_active`. All hooks run on the event
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from time import perf_counter
+from typing import cast
+
 from mypy_extensions import mypyc_attr
 
-from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import Handler, HandlerResult, RequestContext, Settled
 from ottla.protocol.codec import Message
 from ottla.protocol.headers import RequestHeader
 
@@ -27,6 +32,10 @@ class Exchange:
         """Set if interceptors saw the request. Its record bytes are valid only during `on_request`."""
         self.started_at = 0.0
         """When the request was admitted, in monotonic seconds."""
+        self.is_timed = False
+        """Set in `on_request` to have `handler_seconds` measured."""
+        self.handler_seconds = 0.0
+        """The time that the handler ran, excluding waits."""
         self.delay_seconds = 0.0
         """Set in `on_request` to hold the response back. The request itself takes effect at once."""
         self.throttle_ms = 0
@@ -35,6 +44,24 @@ class Exchange:
         """Set to discard the response."""
         self.closes_connection = False
         """Set to close the connection once the response has been sent or discarded."""
+
+    def run_timed(self, handle: Handler) -> HandlerResult:
+        """Call the request's handler and measure it, in real time even if the broker's clock is simulated."""
+        started_at = perf_counter()
+        result = handle(self.request, self.context)
+        self.handler_seconds += perf_counter() - started_at
+        return self._timed_steps(result) if isinstance(result, Generator) else result
+
+    def _timed_steps(self, steps: Steps[Settled]) -> Steps[Settled]:
+        while True:
+            started_at = perf_counter()
+            try:
+                next(steps)
+            except StopIteration as end:
+                self.handler_seconds += perf_counter() - started_at
+                return cast("Settled", end.value)
+            self.handler_seconds += perf_counter() - started_at
+            yield
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -47,7 +74,7 @@ class Interceptor:
     def on_disconnect(self, context: RequestContext) -> None:
         """A connection was closed, possibly one that was accepted before this interceptor was attached."""
 
-    def on_request(self, exchange: Exchange) -> Settled:
+    def on_request(self, exchange: Exchange) -> HandlerResult:
         """Return None to admit a decoded request, or a response to send instead of calling the handler.
 
         Raises:
@@ -72,20 +99,27 @@ class Interceptor:
 class Admission:
     """The interceptors of one broker. Requests visit them in order, responses in reverse order."""
 
-    __slots__ = ("_interceptors", "is_active")
+    __slots__ = ("_fast_path", "_interceptors", "is_active", "watches_fast_path")
 
     def __init__(self) -> None:
         self._interceptors: list[Interceptor] = []  # replaced, never mutated: a hook may attach or detach
+        self._fast_path: list[Interceptor] = []
         self.is_active = False
+        self.watches_fast_path = False
 
-    def attach(self, interceptor: Interceptor, *, first: bool = False) -> None:
-        """Add an interceptor, also for existing connections."""
+    def attach(self, interceptor: Interceptor, *, first: bool = False, fast_path: bool = True) -> None:
+        """Add an interceptor, also for existing connections. Without `fast_path` it is not consulted for that path."""
         self._interceptors = [interceptor, *self._interceptors] if first else [*self._interceptors, interceptor]
         self.is_active = True
+        if fast_path:
+            self._fast_path = [*self._fast_path, interceptor]
+            self.watches_fast_path = True
 
     def detach(self, interceptor: Interceptor) -> None:
         self._interceptors = [other for other in self._interceptors if other is not interceptor]
+        self._fast_path = [other for other in self._fast_path if other is not interceptor]
         self.is_active = bool(self._interceptors)
+        self.watches_fast_path = bool(self._fast_path)
 
     def on_connect(self, context: RequestContext) -> None:
         for interceptor in self._interceptors:
@@ -95,7 +129,7 @@ class Admission:
         for interceptor in self._interceptors:
             interceptor.on_disconnect(context)
 
-    def on_request(self, exchange: Exchange, request: Message) -> Settled:
+    def on_request(self, exchange: Exchange, request: Message) -> HandlerResult:
         """Return the response of the first interceptor that has one; None if all admit the request."""
         exchange.request = request
         exchange.started_at = exchange.context.broker.clock.monotonic()
@@ -112,10 +146,10 @@ class Admission:
             _report_throttle(response, exchange)
 
     def allows_fast_path(self, context: RequestContext) -> bool:
-        return all(interceptor.allows_fast_path(context) for interceptor in self._interceptors)
+        return all(interceptor.allows_fast_path(context) for interceptor in self._fast_path)
 
     def on_fast_path(self, context: RequestContext, requests: int, request_bytes: int, seconds: float) -> None:
-        for interceptor in self._interceptors:
+        for interceptor in self._fast_path:
             interceptor.on_fast_path(context, requests, request_bytes, seconds)
 
 

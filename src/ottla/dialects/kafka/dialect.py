@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 class KafkaDialect:
     """Creates sessions that serve `broker`. `max_request_bytes` is socket.request.max.bytes."""
 
-    __slots__ = ("_broker", "_buffers", "_max_request_bytes", "router")
+    __slots__ = ("_broker", "_buffers", "_is_throttling", "_max_request_bytes", "router")
 
     def __init__(
         self, broker: Broker, max_request_bytes: int = MAX_FRAME_BYTES, admission: Admission | None = None
@@ -34,6 +34,20 @@ class KafkaDialect:
         self._buffers = ReceiveBuffers()
         self._max_request_bytes = max_request_bytes
         self._import_in(IMPORT_AFTER_SECONDS)
+        if broker.authorizer is not None:
+            from ottla.dialects.kafka.authorization import Authorization
+
+            self.router.admission.attach(Authorization(), fast_path=False)  # that path checks its topics itself
+        self._is_throttling = False
+        broker.image.client_quotas.watchers.append(lambda key: self._start_throttling())
+        self._start_throttling()
+
+    def _start_throttling(self) -> None:
+        if self._broker.image.client_quotas and not self._is_throttling:
+            from ottla.dialects.kafka.throttling import Throttling
+
+            self._is_throttling = True
+            self.router.admission.attach(Throttling(self._broker))
 
     def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
         reader = FrameReader(self._buffers, self._max_request_bytes)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from ottla.dialects.kafka.permissions import PERMISSIONS
 from ottla.dialects.kafka.router import UNANNOUNCED, Route, Router
 from ottla.protocol.apis import ALWAYS, API, NEVER, Api
 
@@ -22,12 +23,13 @@ This page is generated from `src/ottla/protocol/apis.py` and `src/ottla/dialects
 *Advertised* versions appear in the ApiVersions response; *supported* versions are handled. They differ where clients
 check for an old version without sending it, or where Kafka handles an API that it does not advertise. *Flexible*
 versions have compact lengths and tagged fields. `ottla cluster --versions` lists the versions of any running cluster.
+*Permissions* are checked if the broker has an authorizer, on the resources that a request refers to.
 
 """
 
 SERVED: Final = """\
-| key | API | supported | advertised | flexible |
-|--:|---|---|---|---|
+| key | API | supported | advertised | flexible | permissions |
+|--:|---|---|---|---|---|
 """
 
 NOT_SERVED: Final = """\
@@ -55,7 +57,11 @@ def _served_lines(routes: dict[int, Route]) -> Iterator[str]:
         api = API[key]
         announced = "" if key in UNANNOUNCED else _range(api.announced)
         served = _range((route.min_version, route.max_version))
-        yield f"| {key} | {api.name} | {served} | {announced} | {_flexible(api)} |\n"
+        yield f"| {key} | {api.name} | {served} | {announced} | {_flexible(api)} | {_permissions(key)} |\n"
+
+
+def _permissions(key: int) -> str:
+    return ", ".join(f"{one.operation.name} on {one.resource.name.lower()}" for one in PERMISSIONS[key])
 
 
 def _others(routes: dict[int, Route]) -> Iterator[tuple[int, Api]]:

@@ -10,25 +10,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.security.authorizer import Authorizer
 from ottla.dialects.session import Part, Peer
 from ottla.protocol.codec import Message
+
+if TYPE_CHECKING:
+    from ottla.broker.security.quotas import ConnectionQuota
 
 ItemT = TypeVar("ItemT")
 RowT = TypeVar("RowT")
 
 ITEMS_PER_STEP: Final = 32
 """Response entries built between two yields: about a millisecond for the most expensive ones."""
-
-
-class Authorizer(Protocol):
-    def allows(
-        self, principal: str, host: str, operation: Operation, resource: Resource, name: str, log: bool
-    ) -> bool: ...
 
 
 class RequestContext:
@@ -41,7 +39,11 @@ class RequestContext:
         self.broker = broker
         self.peer = peer
         self.principal = ANONYMOUS
-        self.authorizer: Authorizer | None = None
+        self.authorizer: Authorizer | None = broker.authorizer
+        self.last_denial: object = None
+        """The request's last logged denial, so that the partitions of a topic cause one log line."""
+        self.quota: ConnectionQuota | None = None
+        """None until the cluster has a client quota."""
         self.api_key = -1
         self.api_version = api_version
         self.client_id: str | None = None
@@ -58,7 +60,13 @@ class RequestContext:
         Pass `log=False` if a denial only filters a listing or is followed by another check.
         """
         authorizer = self.authorizer
-        return authorizer is None or authorizer.allows(self.principal, self.peer.host, operation, resource, name, log)
+        if authorizer is None or authorizer.allows(self.principal, self.peer.host, operation, resource, name):
+            return True
+        denial: object = (operation, resource, name)
+        if log and self.last_denial != denial:
+            self.last_denial = denial
+            authorizer.log_denial(self.principal, self.peer.host, operation, resource, name)
+        return False
 
 
 class DeferredResponse:

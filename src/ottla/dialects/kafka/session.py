@@ -230,7 +230,7 @@ class KafkaSession:
         if not pending_bytes:
             return None
         max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._slots) - self._extra_requests)
-        if not admission.is_active:
+        if not admission.watches_fast_path:
             return append_run(reader, context, max_requests)
         if not admission.allows_fast_path(context):
             return None
@@ -291,6 +291,8 @@ class KafkaSession:
                 self._delay = self._context.broker.timers.call_at(deadline, partial(self._end_delay, exchange))
             if response is not None:
                 return response
+            if exchange.is_timed:
+                return exchange.run_timed(route.handle)
         return route.handle(request, self._context)
 
     def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from ottla.errors import InvalidRequest, KafkaError, MessageTooLarge, UnsupportedVersion
 
-CODES: Final = {2: 2, 3: 3, 10: 10, 17: 42, 18: 10, 35: 35, 37: 42, 42: 42, 56: 56}
+CODES: Final = {2: 2, 3: 3, 10: 10, 17: 42, 18: 10, 29: 29, 35: 35, 37: 42, 42: 42, 56: 56}
 """Maps Kafka's error codes to the subset that this protocol uses. All others become 65535."""
 CHUNK_BYTES: Final = 16 * 1024
 SIZE: Final = struct.Struct(">I")

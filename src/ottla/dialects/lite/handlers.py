@@ -12,28 +12,38 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ottla.acls import Operation
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.lite.codec import CreateTopic, Fetch, Produce, Request, encode_values
+from ottla.broker.security.authorizer import require_anonymous
+from ottla.dialects.lite.codec import CreateTopic, Fetch, Offsets, Produce, Request, encode_values
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, MessageTooLarge, UnknownServerError
 from ottla.model import TopicPartition
 from ottla.records.builder import BatchBuilder
 
 VALUES_PER_STEP: Final = 256
+_OPERATIONS: Final = {
+    Produce: Operation.WRITE,
+    Fetch: Operation.READ,
+    CreateTopic: Operation.CREATE,
+    Offsets: Operation.DESCRIBE,
+}
 
 _log = logging.getLogger(__name__)
 
 Reply = Callable[[bytes | KafkaError], None]
 
 
-def handle(request: Request, broker: Broker, reply: Reply) -> ValueFetch | None:
+def handle(request: Request, broker: Broker, host: str, reply: Reply) -> ValueFetch | None:
     """Start handling a request. An error is either raised as `KafkaError` or passed to `reply`."""
+    authorize = partial(require_anonymous, broker.authorizer, host, _OPERATIONS[type(request)], request.topic)
+    authorize()
     if isinstance(request, Fetch):
-        return _fetch(request, broker, reply)
+        return _fetch(request, broker, partial(_reply_if_authorized, authorize, reply))
     if isinstance(request, Produce):
         broker.time_slices.run(
             _append(request, broker), partial(_when_appended, request, reply), partial(_reply_with_error, reply)
@@ -44,6 +54,15 @@ def handle(request: Request, broker: Broker, reply: Reply) -> ValueFetch | None:
         offsets = broker.partition(request.topic, request.partition).offsets()
         reply(struct.pack(">QQ", offsets.log_start_offset, offsets.high_watermark))
     return None
+
+
+def _reply_if_authorized(authorize: Callable[[], None], reply: Reply, response: bytes | KafkaError) -> None:
+    """Check again, because the permission may have been revoked while the fetch waited."""
+    try:
+        authorize()
+    except KafkaError as error:
+        response = error
+    reply(response)
 
 
 def _fetch(request: Fetch, broker: Broker, reply: Reply) -> ValueFetch:

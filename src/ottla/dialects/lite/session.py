@@ -6,10 +6,13 @@ that half-closes still gets its response. With `errors_close`, an error closes t
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
+from ottla.acls import Operation
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
+from ottla.broker.security.authorizer import require_anonymous
 from ottla.dialects.lite.codec import encode_error, read_request
 from ottla.dialects.lite.handlers import handle
 from ottla.dialects.session import Channel, Peer
@@ -31,18 +34,20 @@ class LiteDialect:
         self.max_request_bytes = max_request_bytes
         self.buffer = memoryview(bytearray(64 * 1024))
 
-    def batch_bytes(self, topic: str, partition: int) -> int:
+    def batch_bytes(self, host: str, topic: str, partition: int) -> int:
         """Return a partition's batch size limit. Raises `UnknownTopicOrPartition`."""
+        require_anonymous(self.broker.authorizer, host, Operation.WRITE, topic)  # before revealing that it exists
         return self.broker.partition(topic, partition).config.max_message_bytes
 
     def connect(self, channel: Channel, peer: Peer) -> LiteSession:
-        return LiteSession(self, channel)
+        return LiteSession(self, channel, peer.host)
 
 
 class LiteSession:
     """The `Session` of one lite connection."""
 
-    def __init__(self, dialect: LiteDialect, channel: Channel) -> None:
+    def __init__(self, dialect: LiteDialect, channel: Channel, host: str) -> None:
+        self._host = host
         self._dialect = dialect
         self._channel = channel
         self._received = bytearray()
@@ -52,7 +57,7 @@ class LiteSession:
         self._expect_request()
 
     def _expect_request(self) -> None:
-        self._reading = read_request(self._dialect.max_request_bytes, self._dialect.batch_bytes)
+        self._reading = read_request(self._dialect.max_request_bytes, partial(self._dialect.batch_bytes, self._host))
         self._needed = next(self._reading)
 
     def get_buffer(self) -> memoryview:
@@ -107,7 +112,7 @@ class LiteSession:
             self._is_busy = True
             self._expect_request()
             try:
-                fetch = handle(decoded.value, self._dialect.broker, self._respond)
+                fetch = handle(decoded.value, self._dialect.broker, self._host, self._respond)
                 self._fetch = fetch if self._is_busy else None
             except KafkaError as error:
                 self._respond(error)

@@ -295,24 +295,26 @@ def test_what_never_became_durable_is_told_so(bench: Bench) -> None:
 
 def test_rules_need_an_authorizer(bench: Bench) -> None:
     context = bench.context(2)
-    described = acls.describe(DescribeAclsRequest(resource_type_filter=2, operation=3, permission_type=3), context)
+    described = bench.begin(
+        acls.describe(DescribeAclsRequest(resource_type_filter=2, operation=3, permission_type=3), context)
+    )
     assert described.error_code == SECURITY_DISABLED
     creation = AclCreation(resource_type=2, operation=3, permission_type=3)
-    created = acls.create(CreateAclsRequest(creations=[creation]), context)
+    created = bench.begin(acls.create(CreateAclsRequest(creations=[creation]), context))
     assert [row.error_code for row in created.results] == [SECURITY_DISABLED]
     deletion = DeleteAclsFilter(resource_type_filter=2, operation=3, permission_type=3)
-    deleted = acls.delete(DeleteAclsRequest(filters=[deletion]), context)
+    deleted = bench.begin(acls.delete(DeleteAclsRequest(filters=[deletion]), context))
     assert [row.error_code for row in deleted.filter_results] == [SECURITY_DISABLED]
 
 
 def test_rules_of_no_kind_end_the_connection(bench: Bench) -> None:
     context = bench.context(2)
     with pytest.raises(CloseConnection):
-        acls.describe(DescribeAclsRequest(), context)
+        bench.begin(acls.describe(DescribeAclsRequest(), context))
     with pytest.raises(CloseConnection):
-        acls.create(CreateAclsRequest(creations=[AclCreation(resource_type=2)]), context)
+        bench.begin(acls.create(CreateAclsRequest(creations=[AclCreation(resource_type=2)]), context))
     with pytest.raises(CloseConnection):
-        acls.delete(DeleteAclsRequest(filters=[DeleteAclsFilter(operation=3)]), context)
+        bench.begin(acls.delete(DeleteAclsRequest(filters=[DeleteAclsFilter(operation=3)]), context))
 
 
 @pytest.mark.parametrize(("version", "requester"), [(2, ""), (3, "ANONYMOUS")])

@@ -11,7 +11,7 @@ A `Draft` replays each record as it is added, so later steps see earlier ones. A
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import TypeVar
@@ -184,10 +184,12 @@ def _drop_unused_patterns(draft: Draft) -> None:
         draft.apply(tombstone(pattern_key(draft.group.group_id, pattern)))
 
 
-def decide_patterns(draft: Draft, topics: GroupTopics, matched_version: int, now_ms: int) -> None:
+def decide_patterns(
+    draft: Draft, topics: GroupTopics, matched_version: int, now_ms: int, may_describe: Callable[[str], bool]
+) -> None:
     """Match all patterns again, and bump the group epoch if the matches changed."""
     is_due = False
-    names = list(topics.names())
+    names = list(filter(may_describe, topics.names()))
     for pattern in sorted(draft.group.subscribed_patterns()):
         known = draft.group.patterns.get(pattern)
         previous = frozenset() if known is None else known.topics

@@ -30,6 +30,8 @@ class Heartbeat:
     server_assignor: str | None
     owned: AbstractSet[TopicIdPartition] | None
     """The partitions that the member currently owns."""
+    may_describe: Callable[[str], bool] = lambda topic: True
+    """Whether the member may see a topic that a pattern matches."""
     brings_own_id: bool = True
     """False in version 0, where the broker generates the member id."""
 

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -141,7 +141,7 @@ class ConsumerProtocol:
         self.commit(draft)
         self.start_session(beat.group_id, member)
         self.watch_revocation(beat.group_id, before, member)
-        self._maybe_match_patterns(self.get(beat.group_id))
+        self._maybe_match_patterns(self.get(beat.group_id), beat.may_describe)
         has_changed = before.assigned.keys() != member.assigned.keys()
         sends_assignment = beat.member_epoch == JOIN_EPOCH or beat.is_complete or has_changed
         return HeartbeatOutcome(
@@ -254,7 +254,7 @@ class ConsumerProtocol:
 
     # -- patterns -------------------------------------------------------------------------------------------------
 
-    def _maybe_match_patterns(self, group: ConsumerGroup) -> None:
+    def _maybe_match_patterns(self, group: ConsumerGroup, may_describe: Callable[[str], bool]) -> None:
         """Schedule matching if a pattern is new, topics were created or the refresh interval has passed."""
         patterns = group.subscribed_patterns()
         if not patterns or group.group_id in self._matching:
@@ -266,9 +266,9 @@ class ConsumerProtocol:
         is_old = elapsed_ms >= self._services.integer("group.consumer.regex.refresh.interval.ms")
         if elapsed_ms > MIN_MATCH_INTERVAL_MS and (len(known) < len(patterns) or has_new_topics or is_old):
             self._matching.add(group.group_id)
-            self._shard.log.deadline(partial(self._match_patterns, group.group_id)).set(0)
+            self._shard.log.deadline(partial(self._match_patterns, group.group_id, may_describe)).set(0)
 
-    def _match_patterns(self, group_id: str) -> None:
+    def _match_patterns(self, group_id: str, may_describe: Callable[[str], bool]) -> None:
         self._matching.discard(group_id)
         group = self.find(group_id)
         if group is None:
@@ -276,7 +276,7 @@ class ConsumerProtocol:
         self._matched_versions[group_id] = self.topics.new_topics_version
         draft = Draft(group)
         try:
-            decide_patterns(draft, self.topics, self.topics.version, self._services.clock.wall_ms())
+            decide_patterns(draft, self.topics, self.topics.version, self._services.clock.wall_ms(), may_describe)
             self.commit(draft)
         except KafkaError as error:
             _log.warning("failed to resolve subscription patterns", extra={"group": group_id, "error": error})

@@ -1,50 +1,139 @@
-"""DescribeAcls, CreateAcls and DeleteAcls v1 to v3 of a broker without an authorizer: nobody would go by rules.
+"""DescribeAcls, CreateAcls and DeleteAcls v1 to v3. Without an authorizer they fail with SECURITY_DISABLED.
 
-The codes of kinds and operations are looked at all the same: 0 means that the client did not know itself, and Kafka
-ends such connections.
+As in Kafka, the code 0 (UNKNOWN) for a type or an operation closes the connection.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from functools import partial
 
+from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
-from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import SecurityDisabled
-from ottla.protocol.messages.create_acls import AclCreationResult, CreateAclsRequest, CreateAclsResponse
-from ottla.protocol.messages.delete_acls import DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse
-from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
+from ottla.errors import KafkaError, SecurityDisabled
+from ottla.protocol.codec import Message
+from ottla.protocol.messages.create_acls import AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse
+from ottla.protocol.messages.delete_acls import (
+    DeleteAclsFilter,
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from ottla.protocol.messages.describe_acls import (
+    AclDescription,
+    DescribeAclsRequest,
+    DescribeAclsResource,
+    DescribeAclsResponse,
+)
 
-UNKNOWN: Final = 0
-NO_AUTHORIZER: Final = "This broker has no authorizer."
+
+def describe(request: DescribeAclsRequest, context: RequestContext) -> Steps[Settled]:
+    selection = _filter(request)
+    if context.authorizer is None:
+        return error_response(request, context.api_version, _no_authorizer())
+    resources: dict[tuple[int, int, str], DescribeAclsResource] = {}
+
+    def add(acl: Acl) -> None:
+        key = (acl.resource, acl.pattern, acl.name)
+        if key not in resources:
+            resources[key] = DescribeAclsResource(
+                resource_type=acl.resource, resource_name=acl.name, pattern_type=acl.pattern
+            )
+        resources[key].acls.append(
+            AclDescription(
+                principal=acl.principal, host=acl.host, operation=acl.operation, permission_type=acl.permission
+            )
+        )
+
+    yield from map_in_steps(context.broker.image.access_rules.matching(selection), add)
+    return DescribeAclsResponse(error_message="", resources=list(resources.values()))
 
 
-def describe(request: DescribeAclsRequest, context: RequestContext) -> DescribeAclsResponse:
-    _check_known(request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type)
-    return DescribeAclsResponse(error_code=SecurityDisabled.code, error_message=NO_AUTHORIZER)
+def create(request: CreateAclsRequest, context: RequestContext) -> Steps[Settled]:
+    acls = yield from map_in_steps(request.creations, _acl)
+    fail = partial(error_response, request, context.api_version)
+    if context.authorizer is None:
+        return fail(_no_authorizer())
+    try:
+        errors, ticket = context.broker.administration.create_acls(acls)
+    except KafkaError as error:
+        return fail(error)
+    results = yield from map_in_steps(errors, _creation_result)
+    response: Message = CreateAclsResponse(results=results)
+    return when_durable(ticket, response, fail)
 
 
-def create(request: CreateAclsRequest, context: RequestContext) -> CreateAclsResponse:
-    for one in request.creations:
-        _check_known(one.resource_type, one.resource_pattern_type, one.operation, one.permission_type)
-    return CreateAclsResponse(
-        results=[
-            AclCreationResult(error_code=SecurityDisabled.code, error_message=NO_AUTHORIZER) for _ in request.creations
-        ]
+def delete(request: DeleteAclsRequest, context: RequestContext) -> Steps[Settled]:
+    filters = yield from map_in_steps(request.filters, _filter)
+    fail = partial(error_response, request, context.api_version)
+    if context.authorizer is None:
+        return fail(_no_authorizer())
+    try:
+        deleted, ticket = yield from context.broker.administration.delete_acls(filters)
+    except KafkaError as error:
+        return fail(error)
+    results = yield from map_in_steps(deleted, _deletion_result)
+    response: Message = DeleteAclsResponse(filter_results=results)
+    return when_durable(ticket, response, fail)
+
+
+def _no_authorizer() -> KafkaError:
+    return SecurityDisabled("This broker has no authorizer; set authorizer.class.name to use ACLs.")
+
+
+def _acl(one: AclCreation) -> Acl:
+    _check_known(one.resource_type, one.resource_pattern_type, one.operation, one.permission_type)
+    return Acl.from_codes(
+        one.principal,
+        one.operation,
+        one.resource_type,
+        one.resource_name,
+        one.resource_pattern_type,
+        one.permission_type,
+        one.host,
     )
 
 
-def delete(request: DeleteAclsRequest, context: RequestContext) -> DeleteAclsResponse:
-    for one in request.filters:
-        _check_known(one.resource_type_filter, one.pattern_type_filter, one.operation, one.permission_type)
-    return DeleteAclsResponse(
-        filter_results=[
-            DeleteAclsFilterResult(error_code=SecurityDisabled.code, error_message=NO_AUTHORIZER)
-            for _ in request.filters
-        ]
+def _filter(one: DescribeAclsRequest | DeleteAclsFilter) -> AclFilter:
+    _check_known(one.resource_type_filter, one.pattern_type_filter, one.operation, one.permission_type)
+    return AclFilter(
+        one.principal_filter,
+        Operation(one.operation),
+        Resource(one.resource_type_filter),
+        one.resource_name_filter,
+        Pattern(one.pattern_type_filter),
+        Permission(one.permission_type),
+        one.host_filter,
     )
 
 
 def _check_known(*codes: int) -> None:
-    if UNKNOWN in codes:
+    if not all(codes):
         raise CloseConnection
+
+
+def _creation_result(error: KafkaError | None) -> AclCreationResult:
+    return AclCreationResult() if error is None else AclCreationResult(error_code=error.code, error_message=str(error))
+
+
+def _deletion_result(deleted: list[Acl] | KafkaError) -> DeleteAclsFilterResult:
+    if isinstance(deleted, KafkaError):
+        return DeleteAclsFilterResult(error_code=deleted.code, error_message=str(deleted))
+    matching = [
+        DeleteAclsMatchingAcl(
+            error_message=None,
+            resource_type=acl.resource,
+            resource_name=acl.name,
+            pattern_type=acl.pattern,
+            principal=acl.principal,
+            host=acl.host,
+            operation=acl.operation,
+            permission_type=acl.permission,
+        )
+        for acl in deleted
+    ]
+    return DeleteAclsFilterResult(error_message=None, matching_acls=matching)

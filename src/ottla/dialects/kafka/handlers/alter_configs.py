@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.config.alter import Operation
-from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.handlers.config_changes import alter, error_message
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_configs import (
@@ -26,15 +27,7 @@ def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfig
         )
         for resource in request.resources
     ]
-    try:
-        committed = context.broker.alter_configs(alterations, validate_only=request.validate_only)
-    except KafkaError as error:
-        return _response(request, [error] * len(request.resources))
-    return when_durable(
-        committed.ticket,
-        _response(request, committed.answer),
-        lambda error: _response(request, [error] * len(request.resources)),
-    )
+    return alter(alterations, context, partial(_response, request), validate_only=request.validate_only)
 
 
 def _response(request: AlterConfigsRequest, outcomes: Sequence[KafkaError | None]) -> AlterConfigsResponse:
@@ -45,6 +38,6 @@ def _response(request: AlterConfigsRequest, outcomes: Sequence[KafkaError | None
         )
         if error is not None:
             row.error_code = error.code
-            row.error_message = str(error)
+            row.error_message = error_message(error)
         response.responses.append(row)
     return response

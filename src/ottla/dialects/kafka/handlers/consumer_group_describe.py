@@ -8,11 +8,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
+from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import InvalidGroupId, KafkaError
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    InvalidGroupId,
+    KafkaError,
+    TopicAuthorizationFailed,
+)
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -31,13 +37,19 @@ def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> St
     if request.include_authorized_operations:
         for row in rows:
             if not row.error_code:
-                row.authorized_operations = GROUP_OPERATIONS
+                row.authorized_operations = authorized_operations(context, Resource.GROUP, row.group_id)
     return ConsumerGroupDescribeResponse(groups=rows)
 
 
 def _row(group_id: str, context: RequestContext) -> DescribedGroup:
+    if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
+        return DescribedGroup(group_id=group_id, error_code=GroupAuthorizationFailed.code)
     try:
-        return _described(context.broker.groups.describe_consumer(group_id))
+        group = context.broker.groups.describe_consumer(group_id)
+        topics = {topic.name for member in group.members for topic in (*member.assigned, *member.target)}
+        if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, topic) for topic in topics):
+            raise TopicAuthorizationFailed("DESCRIBE permission on all of the group's topics is required.")
+        return _described(group)
     except InvalidGroupId as error:
         return DescribedGroup(group_id=group_id, error_code=error.code)
     except KafkaError as error:

@@ -8,12 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.groups.assignors import Assignment as Partitions
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.dialects.kafka.handlers.group_rows import client_host, complete_once
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.errors import KafkaError, NotCoordinator
+from ottla.errors import (
+    KafkaError,
+    NotCoordinator,
+    TopicAuthorizationFailed,
+)
 from ottla.protocol.messages.consumer_group_heartbeat import (
     Assignment,
     ConsumerGroupHeartbeatRequest,
@@ -27,6 +32,9 @@ UNCHANGED: Final = -1
 
 def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> DeferredResponse:
     deferred = DeferredResponse()
+    if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, one) for one in request.subscribed_topic_names or ()):
+        deferred.complete(ConsumerGroupHeartbeatResponse(error_code=TopicAuthorizationFailed.code))
+        return deferred
     deferred.hurry = lambda: deferred.complete(_response(NotCoordinator()))
     context.broker.groups.consumer_heartbeat(
         _heartbeat(request, context), lambda outcome: complete_once(deferred, _response(outcome))
@@ -48,6 +56,7 @@ def _heartbeat(request: ConsumerGroupHeartbeatRequest, context: RequestContext) 
         subscribed_topics=request.subscribed_topic_names,
         subscribed_pattern=request.subscribed_topic_regex,
         server_assignor=request.server_assignor,
+        may_describe=lambda topic: context.allows(Operation.DESCRIBE, Resource.TOPIC, topic, log=False),
         owned=_owned(request.topic_partitions),
         brings_own_id=context.api_version >= OWN_IDS_FROM_VERSION,
     )

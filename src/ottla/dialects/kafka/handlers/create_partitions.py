@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.metadata.create_partitions import GrownTopic
+from ottla.broker.security.quotas import MUTATIONS
 from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.errors import KafkaError, RequestTimedOut
+from ottla.errors import (
+    KafkaError,
+    RequestTimedOut,
+    ThrottlingQuotaExceeded,
+    TopicAuthorizationFailed,
+)
 from ottla.protocol.messages.create_partitions import (
     CreatePartitionsRequest,
     CreatePartitionsResponse,
@@ -16,20 +24,45 @@ from ottla.protocol.messages.create_partitions import (
     CreatePartitionsTopicResult,
 )
 
+QUOTA_ERROR_FROM_VERSION: Final = 3
+
 
 def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse | DeferredResponse:
     names = Counter(topic.name for topic in request.topics)
     if request.timeout_ms <= 0 and 1 in names.values():  # Kafka ignores the timeout if all are duplicates
         return _response(dict.fromkeys(names, RequestTimedOut()))
+    rejected: dict[str, KafkaError] = {
+        name: TopicAuthorizationFailed() for name in names if not context.allows(Operation.ALTER, Resource.TOPIC, name)
+    }
+    topics = [_grown_topic(topic) for topic in request.topics if topic.name not in rejected]
+
+    def fail(error: KafkaError) -> CreatePartitionsResponse:
+        return _response(dict.fromkeys(names, error) | rejected)
+
     try:
+        rejected |= _over_quota(topics, context)
         committed = context.broker.metadata.create_partitions(
-            [_grown_topic(topic) for topic in request.topics], validate_only=request.validate_only
+            [topic for topic in topics if topic.name not in rejected], validate_only=request.validate_only
         )
     except KafkaError as error:
-        return _response(dict.fromkeys(names, error))
-    return when_durable(
-        committed.ticket, _response(committed.answer), lambda error: _response(dict.fromkeys(names, error))
-    )
+        return fail(error)
+    return when_durable(committed.ticket, _response({**committed.answer, **rejected}), fail)
+
+
+def _over_quota(topics: list[GrownTopic], context: RequestContext) -> dict[str, KafkaError]:
+    """Charge the valid changes to the mutation quota, and return those that exceed it."""
+    quota, broker = context.quota, context.broker
+    if quota is None or not quota.is_limited(MUTATIONS):
+        return {}
+    errors = broker.metadata.create_partitions(topics, validate_only=True).answer
+    may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
+    return {
+        topic.name: ThrottlingQuotaExceeded()
+        for topic in topics
+        if errors[topic.name] is None
+        and (found := broker.find_topic(topic.name)) is not None
+        and not quota.admit_mutation(topic.count - len(found.partitions), may_reject=may_reject)
+    }
 
 
 def _grown_topic(topic: CreatePartitionsTopic) -> GrownTopic:

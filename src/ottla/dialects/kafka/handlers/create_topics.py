@@ -11,12 +11,20 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.security.quotas import MUTATIONS
+from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import KafkaError, RequestTimedOut
+from ottla.errors import (
+    KafkaError,
+    RequestTimedOut,
+    ThrottlingQuotaExceeded,
+    TopicAuthorizationFailed,
+)
 from ottla.model import METADATA_TOPIC
 from ottla.protocol.messages.create_topics import (
     CreatableTopic,
@@ -26,6 +34,7 @@ from ottla.protocol.messages.create_topics import (
     CreateTopicsResponse,
 )
 
+QUOTA_ERROR_FROM_VERSION: Final = 6
 CONFIGS_FROM_VERSION: Final = 5
 """From this version the response includes each new topic's settings (KIP-525)."""
 
@@ -36,12 +45,36 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
     metadata = context.broker.metadata
     try:
         topics = yield from map_in_steps(request.topics, _new_topic)
+        rejected = yield from _unauthorized(topics, context)
+        rejected |= yield from _over_quota([topic for topic in topics if topic.name not in rejected], context)
+        topics = [topic for topic in topics if topic.name not in rejected]
         committed = yield from metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
     except KafkaError as error:
         return _refusal(request, error)
-    rows = yield from map_in_steps(committed.answer.items(), partial(_row, context))
+    rows = yield from map_in_steps({**committed.answer, **rejected}.items(), partial(_row, context))
     response = CreateTopicsResponse(topics=rows)
     return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
+
+
+def _unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+    if context.allows(Operation.CREATE, Resource.CLUSTER, log=False):
+        return {}
+    errors = yield from map_in_steps(topics, lambda one: denial(context, Operation.CREATE, Resource.TOPIC, one.name))
+    return {topic.name: error for topic, error in zip(topics, errors, strict=True) if error is not None}
+
+
+def _over_quota(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+    """Charge the valid topics to the mutation quota, and return those that exceed it."""
+    quota = context.quota
+    if quota is None or not quota.is_limited(MUTATIONS):
+        return {}
+    validated = yield from context.broker.metadata.create_topics_in_steps(topics, validate_only=True)
+    may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
+    return {
+        name: ThrottlingQuotaExceeded()
+        for name, topic in validated.answer.items()
+        if isinstance(topic, CreatedTopic) and not quota.admit_mutation(topic.num_partitions, may_reject=may_reject)
+    }
 
 
 def _has_creatable_topic(request: CreateTopicsRequest) -> bool:
@@ -65,6 +98,11 @@ def _row(context: RequestContext, outcome: tuple[str, CreatedTopic | KafkaError]
 
 
 def _created(topic: CreatedTopic, context: RequestContext) -> CreatableTopicResult:
+    if not context.allows(Operation.DESCRIBE_CONFIGS, Resource.TOPIC, topic.name, log=False):
+        code = TopicAuthorizationFailed.code
+        return CreatableTopicResult(
+            name=topic.name, topic_id=topic.topic_id, error_message=None, topic_config_error_code=code
+        )
     return CreatableTopicResult(
         name=topic.name,
         topic_id=topic.topic_id,

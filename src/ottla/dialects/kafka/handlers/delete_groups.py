@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
+from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
-from ottla.errors import KafkaError, PolicyViolation
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    KafkaError,
+    PolicyViolation,
+)
 from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 
 
@@ -23,7 +28,10 @@ def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settl
     if not waiting:
         deferred.complete(DeleteGroupsResponse())
     for number, group_id in enumerate(waiting, 1):
-        context.broker.groups.delete_group(group_id, partial(take, group_id))
+        if context.allows(Operation.DELETE, Resource.GROUP, group_id):
+            context.broker.groups.delete_group(group_id, partial(take, group_id))
+        else:
+            take(group_id, GroupAuthorizationFailed())
         if number % ITEMS_PER_STEP == 0:
             yield
     return deferred

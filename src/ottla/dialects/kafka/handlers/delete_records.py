@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, TopicAuthorizationFailed
 from ottla.model import NO_OFFSET
 from ottla.protocol.messages.delete_records import (
     DeleteRecordsPartition,
@@ -39,6 +40,8 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
 def _row(context: RequestContext, topic: str, requested: DeleteRecordsPartition) -> DeleteRecordsPartitionResult:
     row = DeleteRecordsPartitionResult(partition_index=requested.partition_index, low_watermark=NO_OFFSET)
     try:
+        if not context.allows(Operation.DELETE, Resource.TOPIC, topic):
+            raise TopicAuthorizationFailed
         row.low_watermark = context.broker.delete_records(topic, requested.partition_index, requested.offset)
     except KafkaError as error:
         row.error_code = error_code(error)

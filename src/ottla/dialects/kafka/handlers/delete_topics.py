@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import Final
 
-from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, reference_error
+from ottla.acls import Operation, Resource
+from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, find_topic, reference_error
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import InvalidRequest, KafkaError, RequestTimedOut, TopicDeletionDisabled
+from ottla.errors import (
+    InvalidRequest,
+    KafkaError,
+    RequestTimedOut,
+    ThrottlingQuotaExceeded,
+    TopicDeletionDisabled,
+    UnknownTopicOrPartition,
+)
 from ottla.model import TopicId
 from ottla.protocol.messages.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse
 
+QUOTA_ERROR_FROM_VERSION: Final = 5
 TOPIC_IDS_FROM_VERSION: Final = 6
 DELETION_DISABLED_FROM_VERSION: Final = 3
 """Older clients do not know TOPIC_DELETION_DISABLED and get INVALID_REQUEST."""
@@ -23,12 +34,36 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
     error = _refusal(request, references, context)
     if error is not None:
         return _refused(references, error)
+    unique = dict.fromkeys(references)
+    results = yield from map_in_steps(unique, partial(_rejection, context))
+    rejected = {one: result for one, result in zip(unique, results, strict=True) if result is not None}
+    allowed = [one for one in references if one not in rejected]
     try:
-        committed = yield from context.broker.metadata.delete_topics_in_steps(references)
+        committed = yield from context.broker.metadata.delete_topics_in_steps(allowed)
     except KafkaError as failure:
         return _refused(references, failure)
-    response = DeleteTopicsResponse(responses=(yield from map_in_steps(committed.answer, _row)))
+    response = DeleteTopicsResponse(responses=(yield from map_in_steps([*committed.answer, *rejected.values()], _row)))
     return when_durable(committed.ticket, response, lambda error: _refused(references, error))
+
+
+def _rejection(context: RequestContext, reference: TopicReference) -> DeletedTopic | None:
+    """Check authorization and the mutation quota. A topic's name or existence is revealed only with DESCRIBE."""
+    topic = find_topic(context.broker.image, reference)
+    name = reference.name if topic is None else topic.name
+    if name is None or reference_error(reference) is not None:
+        return None
+    error = denial(context, Operation.DELETE, Resource.TOPIC, name)
+    if not context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
+        return DeletedTopic(*reference, error or denial(context, Operation.DESCRIBE, Resource.TOPIC, name))
+    if topic is None:
+        missing = UnknownTopicOrPartition(f"The topic '{name}' does not exist.")
+        return None if error is None else DeletedTopic(*reference, missing)
+    if error is not None:
+        return DeletedTopic(name, reference.topic_id, error)
+    may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
+    if context.quota is not None and not context.quota.admit_mutation(len(topic.partitions), may_reject=may_reject):
+        return DeletedTopic(name, topic.topic_id, ThrottlingQuotaExceeded())
+    return None
 
 
 def _references(request: DeleteTopicsRequest, context: RequestContext) -> Steps[list[TopicReference]]:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.dialects.kafka.authorized_operations import CLUSTER_OPERATIONS
+from ottla.acls import Resource
+from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError, MismatchedEndpointType, UnsupportedEndpointType
 from ottla.protocol.messages.describe_cluster import (
@@ -34,7 +35,7 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
         ],
     )
     if request.include_cluster_authorized_operations:
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS
+        response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)
     return response
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ottla.acls import Operation
 from ottla.broker.admin.loggers import describe_loggers
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.topic_names import check_topic_name
@@ -25,6 +26,7 @@ from ottla.config.describe import (
 )
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import Scope
+from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.protocol.messages.describe_configs import (
@@ -51,7 +53,7 @@ def handle(request: DescribeConfigsRequest, context: RequestContext) -> Steps[De
     if unknown is not None:
         error = InvalidRequest(f"Resources of type {unknown} have no settings.")
         return DescribeConfigsResponse(results=[_refused(requested, error) for requested in request.resources])
-    results = yield from map_in_steps(request.resources, lambda resource: _result(resource, request, context.broker))
+    results = yield from map_in_steps(request.resources, lambda resource: _result(resource, request, context))
     return DescribeConfigsResponse(results=results)
 
 
@@ -65,11 +67,14 @@ def _refused(resource: DescribeConfigsResource, error: KafkaError) -> DescribeCo
 
 
 def _result(
-    resource: DescribeConfigsResource, request: DescribeConfigsRequest, broker: Broker
+    resource: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
 ) -> DescribeConfigsResult:
     kind = ResourceType(resource.resource_type)
+    denial = config_denial(context, Operation.DESCRIBE_CONFIGS, kind, resource.resource_name)
+    if denial is not None:
+        return _refused(resource, denial)
     try:
-        entries = _DESCRIBERS[kind](resource, broker)
+        entries = _DESCRIBERS[kind](resource, context.broker)
     except KafkaError as error:
         return _refused(resource, error)
     scope = SCOPES.get(kind)

@@ -7,11 +7,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicState
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorized_operations import GROUP_OPERATIONS
+from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    GroupIdNotFound,
+    KafkaError,
+)
 from ottla.protocol.messages.describe_groups import (
     DescribedGroup,
     DescribedGroupMember,
@@ -27,11 +32,13 @@ def handle(request: DescribeGroupsRequest, context: RequestContext) -> Steps[Des
     if request.include_authorized_operations:
         for row in rows:
             if not row.error_code:
-                row.authorized_operations = GROUP_OPERATIONS
+                row.authorized_operations = authorized_operations(context, Resource.GROUP, row.group_id)
     return DescribeGroupsResponse(groups=rows)
 
 
 def _row(group_id: str, context: RequestContext) -> DescribedGroup:
+    if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
+        return DescribedGroup(group_id=group_id, error_code=GroupAuthorizationFailed.code)
     try:
         return _described(context.broker.groups.describe_classic(group_id))
     except GroupIdNotFound as error:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
+from ottla.acls import Operation, Resource
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.engine import ActiveProducer
@@ -34,6 +36,8 @@ def _topic(requested: TopicRequest, context: RequestContext) -> Steps[TopicRespo
     broker = context.broker
     try:
         check_topic_name(requested.name)
+        if denied := denial(context, Operation.READ, Resource.TOPIC, requested.name):
+            raise denied
         if broker.find_topic(requested.name) is None:
             raise UnknownTopicOrPartition(f"There is no topic '{requested.name}'.")
     except KafkaError as error:

@@ -8,13 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import PartitionImage, TopicImage
 from ottla.broker.metadata.topic_names import is_legal_topic_name
-from ottla.dialects.kafka.authorized_operations import TOPIC_OPERATIONS
+from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicOrPartition
+from ottla.errors import (
+    InvalidRequest,
+    InvalidTopicException,
+    TopicAuthorizationFailed,
+    UnknownTopicOrPartition,
+)
 from ottla.protocol.messages.describe_topic_partitions import (
     Cursor,
     DescribeTopicPartitionsRequest,
@@ -39,7 +45,14 @@ def handle(request: DescribeTopicPartitionsRequest, context: RequestContext) -> 
     if cursor is not None:
         names = [name for name in names if name >= cursor.topic_name]
     limit = min(request.response_partition_limit, broker.config.integer("max.request.partition.size.limit"))
-    return _page(names, cursor, max(limit, 1), broker)
+    denied = {name for name in names if not context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=bool(named))}
+    response = _page([name for name in names if name not in denied], cursor, max(limit, 1), broker)
+    for row in response.topics:
+        row.topic_authorized_operations = authorized_operations(context, Resource.TOPIC, row.name or "")
+    if named:
+        code = TopicAuthorizationFailed.code
+        response.topics += [DescribeTopicPartitionsResponseTopic(error_code=code, name=name) for name in sorted(denied)]
+    return response
 
 
 def _page(names: list[str], cursor: Cursor | None, limit: int, broker: Broker) -> DescribeTopicPartitionsResponse:
@@ -64,9 +77,7 @@ def _page(names: list[str], cursor: Cursor | None, limit: int, broker: Broker) -
 
 def _missing(name: str) -> DescribeTopicPartitionsResponseTopic:
     error = UnknownTopicOrPartition if is_legal_topic_name(name) else InvalidTopicException
-    return DescribeTopicPartitionsResponseTopic(
-        error_code=error.code, name=name, topic_authorized_operations=TOPIC_OPERATIONS
-    )
+    return DescribeTopicPartitionsResponseTopic(error_code=error.code, name=name)
 
 
 def _row(topic: TopicImage, shown: Sequence[PartitionImage], broker: Broker) -> DescribeTopicPartitionsResponseTopic:
@@ -75,7 +86,6 @@ def _row(topic: TopicImage, shown: Sequence[PartitionImage], broker: Broker) -> 
         topic_id=topic.topic_id,
         is_internal=topic.is_internal,
         partitions=[_partition(partition, broker) for partition in shown],
-        topic_authorized_operations=TOPIC_OPERATIONS,
     )
 
 

@@ -7,9 +7,10 @@ Topics are identified by name up to v12 and by id from v13. An incremental respo
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from typing import Final, final
 
-from ottla.broker.broker import Broker
+from ottla.acls import Operation, Resource
 from ottla.broker.fetch.fetch_sessions import FetchContext, PartitionKey
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead, unknown_read
@@ -18,7 +19,12 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.handlers.fetch_encoding import TOPIC_IDS_FROM_VERSION, TopicsEncoder
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
-from ottla.errors import InvalidFetchSessionEpoch, InvalidRequest, KafkaError
+from ottla.errors import (
+    InvalidFetchSessionEpoch,
+    InvalidRequest,
+    KafkaError,
+    TopicAuthorizationFailed,
+)
 from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicId
 from ottla.protocol.flat.fetch import new_fetch_response
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
@@ -86,21 +92,36 @@ def _fetch(request: FetchRequest, context: RequestContext, requested: Requested)
         is_follower=_replica_id(request, context) > CONSUMER_REPLICA_ID,
         tracker=None if session is None else session.tracker,
     )
-    fetch = _Fetch(broker, plan, fetch_context, context.api_version)
+    if context.authorizer is not None:
+        plan.deny = partial(_denial, context, plan.is_follower)
+        plan.deny_version = (context.authorizer.version, context.principal, context.peer.host)
+    if context.quota is not None:
+        plan.max_bytes = context.quota.limit_fetch(plan.max_bytes)
+    fetch = _Fetch(context, plan, fetch_context)
     return fetch.run_in_steps() if plan.is_long else fetch.run()
+
+
+def _denial(context: RequestContext, is_follower: bool, entry: FetchEntry) -> KafkaError | None:
+    """Called before every read, so revoking a permission also affects sessions and fetches that are waiting."""
+    if is_follower:
+        is_allowed = context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER)
+    else:
+        is_allowed = entry.topic is None or context.allows(Operation.READ, Resource.TOPIC, entry.topic)
+    return None if is_allowed else TopicAuthorizationFailed()
 
 
 @final
 class _Fetch:
     """One request in progress."""
 
-    __slots__ = ("_api_version", "_broker", "_context", "_deferred", "_plan")
+    __slots__ = ("_api_version", "_broker", "_context", "_deferred", "_plan", "_quota")
 
-    def __init__(self, broker: Broker, plan: FetchPlan, context: FetchContext, api_version: int) -> None:
-        self._broker = broker
+    def __init__(self, request: RequestContext, plan: FetchPlan, context: FetchContext) -> None:
+        self._broker = request.broker
+        self._quota = request.quota
         self._plan = plan
         self._context = context
-        self._api_version = api_version
+        self._api_version = request.api_version
         self._deferred = DeferredResponse()
 
     def run(self) -> Settled:
@@ -129,13 +150,15 @@ class _Fetch:
         return (yield from self._respond_in_steps(reads))
 
     def _respond(self, reads: list[PartitionRead]) -> FetchResponse:
-        if self._context.is_overtaken:
-            return self._overtaken(reads)
+        empty = self._discard(reads)
+        if empty is not None:
+            return empty
         return self._response(self._select(reads))
 
     def _respond_in_steps(self, reads: list[PartitionRead]) -> Steps[FetchResponse]:
-        if self._context.is_overtaken:
-            return self._overtaken(reads)
+        empty = self._discard(reads)
+        if empty is not None:
+            return empty
         encoder = self._select(reads)
         while encoder.write(ITEMS_PER_STEP):
             yield
@@ -144,11 +167,20 @@ class _Fetch:
     def _response(self, encoder: TopicsEncoder) -> FetchResponse:
         return new_fetch_response(session_id=self._context.session_id, responses=encoder.finish())
 
-    def _overtaken(self, reads: list[PartitionRead]) -> FetchResponse:
-        """Discard the reads without recording them as sent: the client has already sent its next request."""
+    def _discard(self, reads: list[PartitionRead]) -> FetchResponse | None:
+        """Return an empty response if the client has sent its next request already or is over its quota.
+
+        The reads are then released without being recorded as sent.
+        """
+        if self._context.is_overtaken:
+            response = FetchResponse(error_code=InvalidFetchSessionEpoch.code, session_id=self._context.session_id)
+        elif self._quota is not None and not self._quota.admit_fetch(sum(read.size_bytes for read in reads)):
+            response = FetchResponse(session_id=self._broker.fetch_sessions.discard_response(self._context))
+        else:
+            return None
         for read in reads:
             read.release()
-        return FetchResponse(error_code=InvalidFetchSessionEpoch.code, session_id=self._context.session_id)
+        return response
 
     def _select(self, reads: list[PartitionRead]) -> TopicsEncoder:
         """Choose the partitions of the response: in the plan's order, with unknown partitions last, as in Kafka."""

@@ -6,10 +6,11 @@ fences earlier producers.
 
 from __future__ import annotations
 
+from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_code
-from ottla.errors import InvalidRequest, KafkaError
+from ottla.errors import ClusterAuthorizationFailed, InvalidRequest, KafkaError
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 
@@ -22,7 +23,18 @@ def handle(request: InitProducerIdRequest, context: RequestContext) -> Steps[Ini
     return InitProducerIdResponse(producer_id=producer.producer_id, producer_epoch=producer.epoch)
 
 
+def _may_write_idempotently(context: RequestContext) -> bool:
+    """WRITE permission on any topic is sufficient (KIP-679)."""
+    return (
+        context.authorizer is None
+        or context.authorizer.allows_any(context.principal, context.peer.host, Operation.WRITE, Resource.TOPIC)
+        or context.allows(Operation.IDEMPOTENT_WRITE, Resource.CLUSTER)
+    )
+
+
 def _init(request: InitProducerIdRequest, context: RequestContext) -> Steps[ProducerIdentity]:
+    if request.transactional_id is None and not _may_write_idempotently(context):
+        raise ClusterAuthorizationFailed
     is_new = request.producer_id == NO_PRODUCER_ID
     if is_new != (request.producer_epoch == NO_PRODUCER_EPOCH):
         raise InvalidRequest

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ottla.acls import Operation, Resource
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import CoordinatorLoadInProgress
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
@@ -10,6 +11,7 @@ from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, 
 def handle(request: ListGroupsRequest, context: RequestContext) -> ListGroupsResponse:
     if context.broker.groups.shards.is_loading:
         return ListGroupsResponse(error_code=CoordinatorLoadInProgress.code)
+    sees_all = context.allows(Operation.DESCRIBE, Resource.CLUSTER, log=False)
     return ListGroupsResponse(
         groups=[
             ListedGroup(
@@ -19,5 +21,6 @@ def handle(request: ListGroupsRequest, context: RequestContext) -> ListGroupsRes
                 group_type=group.group_type,
             )
             for group in context.broker.groups.list_groups(request.states_filter, request.types_filter)
+            if sees_all or context.allows(Operation.DESCRIBE, Resource.GROUP, group.group_id, log=False)
         ]
     )

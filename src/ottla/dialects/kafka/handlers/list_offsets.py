@@ -8,11 +8,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
-from ottla.errors import InvalidRequest, KafkaError, UnsupportedVersion
+from ottla.errors import (
+    InvalidRequest,
+    KafkaError,
+    TopicAuthorizationFailed,
+    UnsupportedVersion,
+)
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP,
@@ -54,7 +60,9 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
     for topic in request.topics:
         rows = topics.setdefault(topic.name, {})
         for requested in topic.partitions:
-            if requested.partition_index in rows:
+            if not context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.name):
+                rows[requested.partition_index] = _refused(requested, TopicAuthorizationFailed.code)
+            elif requested.partition_index in rows:
                 rows[requested.partition_index] = _refused(requested, InvalidRequest.code)
             else:
                 rows[requested.partition_index] = _row(context, topic.name, requested, isolation)

@@ -12,14 +12,20 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ottla.broker.broker import Broker
+from ottla.acls import Operation, Resource
 from ottla.broker.metadata.image import TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorized_operations import CLUSTER_OPERATIONS, TOPIC_OPERATIONS
+from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import encode_topic, topic_cache
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
-from ottla.errors import InvalidRequest, InvalidTopicException, UnknownTopicId, UnknownTopicOrPartition
+from ottla.errors import (
+    InvalidRequest,
+    InvalidTopicException,
+    TopicAuthorizationFailed,
+    UnknownTopicId,
+    UnknownTopicOrPartition,
+)
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID, TopicId
 from ottla.protocol.messages.metadata import (
     MetadataRequest,
@@ -52,17 +58,18 @@ def handle(request: MetadataRequest, context: RequestContext) -> Steps[MetadataR
         controller_id=broker.node_id,
     )
     if topics is None or (not topics and context.api_version == 0):
-        response.topics = yield from _encode(list(broker.image.topics()), request, context)
+        response.topics = yield from _encode(_all_visible(context), request, context)
     elif any(topic.topic_id != ZERO_TOPIC_ID for topic in topics):
-        response.topics = yield from _encode(_by_id(topics, broker), request, context)
+        response.topics = yield from _encode(_by_id(topics, context), request, context)
     else:
         missing: list[str] = []
         names = dict.fromkeys(topic.name or "" for topic in topics)
-        response.topics = yield from _encode(_by_name(names, broker, missing), request, context)
-        if missing and request.allow_auto_topic_creation and broker.config.auto_create_topics_enable:
+        creates = request.allow_auto_topic_creation and broker.config.auto_create_topics_enable
+        response.topics = yield from _encode(_by_name(names, context, missing, creates=creates), request, context)
+        if missing and creates:
             yield from broker.metadata.auto_create_topics_in_steps(name for name in missing if name != METADATA_TOPIC)
     if request.include_cluster_authorized_operations:
-        response.cluster_authorized_operations = CLUSTER_OPERATIONS
+        response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)
     return response
 
 
@@ -86,15 +93,14 @@ def _encode(
 ) -> Steps[list[MetadataResponseTopic]]:
     """Return the encoded `topics` array, taking unchanged topics from the cache."""
     cache, version = topic_cache(context.broker.image), context.api_version
-    operations = TOPIC_OPERATIONS if request.include_topic_authorized_operations else OPERATIONS_OMITTED
     writer = Writer()
     count = 0
     for count, topic in enumerate(topics, 1):
+        operations = _operations(topic, context) if request.include_topic_authorized_operations else OPERATIONS_OMITTED
         if isinstance(topic, TopicImage):
             encoded = cache.get(topic, version, operations) or (yield from cache.build(topic, version, operations))
         else:
-            if topic.error_code != UnknownTopicId.code:
-                topic.topic_authorized_operations = operations
+            topic.topic_authorized_operations = operations
             encoded = encode_topic(topic, version)
         writer.merged.write(encoded)
         if count % ITEMS_PER_STEP == 0:
@@ -102,20 +108,43 @@ def _encode(
     return writer.finish_array(count)
 
 
-def _by_id(topics: Iterable[MetadataRequestTopic], broker: Broker) -> Iterator[Found]:
+def _operations(topic: Found, context: RequestContext) -> int:
+    if not isinstance(topic, TopicImage) and topic.error_code in (UnknownTopicId.code, TopicAuthorizationFailed.code):
+        return OPERATIONS_OMITTED
+    return authorized_operations(context, Resource.TOPIC, topic.name or "")
+
+
+def _all_visible(context: RequestContext) -> Iterable[TopicImage]:
+    topics = list(context.broker.image.topics())
+    if context.authorizer is None:
+        return topics
+    return (topic for topic in topics if context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.name, log=False))
+
+
+def _may_create(name: str, context: RequestContext) -> bool:
+    may_create_any = context.allows(Operation.CREATE, Resource.CLUSTER, log=False)
+    return may_create_any or context.allows(Operation.CREATE, Resource.TOPIC, name)
+
+
+def _by_id(topics: Iterable[MetadataRequestTopic], context: RequestContext) -> Iterator[Found]:
     for topic_id in dict.fromkeys(topic.topic_id for topic in topics if topic.topic_id != ZERO_TOPIC_ID):
-        found = broker.image.topic_by_id(TopicId(topic_id))
+        found = context.broker.image.topic_by_id(TopicId(topic_id))
         if found is None:
             yield MetadataResponseTopic(error_code=UnknownTopicId.code, name=None, topic_id=topic_id)
+        elif not context.allows(Operation.DESCRIBE, Resource.TOPIC, found.name):
+            yield MetadataResponseTopic(error_code=TopicAuthorizationFailed.code, name=None, topic_id=topic_id)
         else:
             yield found
 
 
-def _by_name(names: Iterable[str], broker: Broker, missing: list[str]) -> Iterator[Found]:
+def _by_name(names: Iterable[str], context: RequestContext, missing: list[str], *, creates: bool) -> Iterator[Found]:
     """Look up topics by name, adding legal but unknown names to `missing`."""
     for name in names:
-        found = broker.image.topic(name)
-        if found is not None:
+        found = context.broker.image.topic(name)
+        may_describe = context.allows(Operation.DESCRIBE, Resource.TOPIC, name)
+        if not may_describe or (found is None and creates and not _may_create(name, context)):
+            yield MetadataResponseTopic(error_code=TopicAuthorizationFailed.code, name=name)
+        elif found is not None:
             yield found
         elif is_legal_topic_name(name):
             missing.append(name)

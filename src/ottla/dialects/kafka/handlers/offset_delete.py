@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from ottla.acls import Operation, Resource
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import (
+    KafkaError,
+    TopicAuthorizationFailed,
+    UnknownTopicOrPartition,
+)
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_delete import (
     OffsetDeleteRequest,
@@ -22,7 +27,9 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
     for topic in response.topics:
         found = context.broker.find_topic(topic.name)
         for row in topic.partitions:
-            if found is None or not 0 <= row.partition_index < len(found.partitions):
+            if not context.allows(Operation.READ, Resource.TOPIC, topic.name):
+                row.error_code = TopicAuthorizationFailed.code
+            elif found is None or not 0 <= row.partition_index < len(found.partitions):
                 row.error_code = UnknownTopicOrPartition.code
             else:
                 known.append(TopicPartition(topic.name, row.partition_index))

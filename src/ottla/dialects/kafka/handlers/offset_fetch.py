@@ -11,12 +11,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled, map_in_steps
-from ottla.errors import KafkaError, UnknownTopicId, UnstableOffsetCommit
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    KafkaError,
+    TopicAuthorizationFailed,
+    UnknownTopicId,
+    UnstableOffsetCommit,
+)
 from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
@@ -44,10 +51,20 @@ def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[Settle
 class _Fetch:
     """A request in progress. Its response is sent once the offsets of all its groups are durable."""
 
-    __slots__ = ("_broker", "_requested", "_require_stable", "_results", "_version", "_waits_for", "deferred")
+    __slots__ = (
+        "_broker",
+        "_context",
+        "_requested",
+        "_require_stable",
+        "_results",
+        "_version",
+        "_waits_for",
+        "deferred",
+    )
 
     def __init__(self, request: OffsetFetchRequest, context: RequestContext) -> None:
         self._broker: Broker = context.broker
+        self._context = context
         self._version = context.api_version
         self._require_stable = request.require_stable
         self.deferred = DeferredResponse()
@@ -67,6 +84,8 @@ class _Fetch:
     def _fetch_group(self, requested: OffsetFetchRequestGroup, result: OffsetFetchResponseGroup) -> Steps[None]:
         claim = MemberClaim(requested.member_id or "", requested.member_epoch)
         try:
+            if not self._context.allows(Operation.DESCRIBE, Resource.GROUP, requested.group_id):
+                raise GroupAuthorizationFailed
             self._broker.groups.check_offset_fetch(requested.group_id, claim)
             topics = (
                 self._all_topics(requested) if requested.topics is None else self._topics(requested, requested.topics)
@@ -108,15 +127,20 @@ class _Fetch:
         name: str | None = requested.name
         if self._version >= TOPIC_IDS_FROM_VERSION:
             name = self._broker.topic_name(requested.topic_id)
-        rows = yield from map_in_steps(
-            requested.partition_indexes,
-            partial(_unknown_row, UnknownTopicId.code) if name is None else partial(self._partition, group_id, name),
-        )
+        if name is None:
+            row = partial(_unknown_row, UnknownTopicId.code)
+        elif self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name):
+            row = partial(self._partition, group_id, name)
+        else:
+            row = partial(_unknown_row, TopicAuthorizationFailed.code)
+        rows = yield from map_in_steps(requested.partition_indexes, row)
         return OffsetFetchResponseTopics(name=requested.name, topic_id=requested.topic_id, partitions=rows)
 
     def _all_topics(self, requested: OffsetFetchRequestGroup) -> Steps[list[OffsetFetchResponseTopics]]:
         rows = []
         for name, partitions in list(self._broker.groups.committed_offsets(requested.group_id).items()):
+            if not self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
+                continue
             topic = self._broker.find_topic(name)
             if topic is None and self._version >= TOPIC_IDS_FROM_VERSION:
                 continue

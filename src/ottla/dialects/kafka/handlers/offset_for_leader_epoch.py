@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from functools import partial
 
+from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, TopicAuthorizationFailed
 from ottla.protocol.messages.offset_for_leader_epoch import (
     EpochEndOffset,
     OffsetForLeaderEpochRequest,
@@ -28,6 +29,9 @@ def handle(request: OffsetForLeaderEpochRequest, context: RequestContext) -> Ste
 
 
 def _row(context: RequestContext, topic: str, requested: OffsetForLeaderPartition) -> EpochEndOffset:
+    is_broker = context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER, log=False)
+    if not (is_broker or context.allows(Operation.DESCRIBE, Resource.TOPIC, topic)):
+        return EpochEndOffset(partition=requested.partition, error_code=TopicAuthorizationFailed.code)
     try:
         epoch, end_offset = context.broker.end_offset_for_epoch(
             topic, requested.partition, requested.leader_epoch, current_leader_epoch=requested.current_leader_epoch

@@ -1,0 +1,46 @@
+"""What AlterConfigs and IncrementalAlterConfigs share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from ottla.acls import Operation
+from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+from ottla.config.resource_type import ResourceType
+from ottla.dialects.kafka.authorization import config_denial
+from ottla.dialects.kafka.durable import ResponseT, when_durable
+from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.errors import ClusterAuthorizationFailed, KafkaError
+
+
+def alter(
+    alterations: Sequence[ConfigAlteration],
+    context: RequestContext,
+    respond: Callable[[AlterConfigsResults], ResponseT],
+    *,
+    validate_only: bool,
+) -> ResponseT | DeferredResponse:
+    """Apply the authorized alterations. `respond` builds the response from one result per alteration."""
+    denials = [_denial(one, context) for one in alterations]
+    allowed = [one for one, denial in zip(alterations, denials, strict=True) if denial is None]
+
+    def fail(error: KafkaError) -> ResponseT:
+        return respond([denial or error for denial in denials])
+
+    try:
+        committed = context.broker.alter_configs(allowed, validate_only=validate_only)
+    except KafkaError as error:
+        return fail(error)
+    results = iter(committed.answer)
+    return when_durable(committed.ticket, respond([denial or next(results) for denial in denials]), fail)
+
+
+def error_message(error: KafkaError) -> str | None:
+    return error.message if isinstance(error, ClusterAuthorizationFailed) else str(error)
+
+
+def _denial(alteration: ConfigAlteration, context: RequestContext) -> KafkaError | None:
+    error = config_denial(context, Operation.ALTER_CONFIGS, alteration.resource_type, alteration.name)
+    if error is not None and alteration.resource_type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER):
+        error.message = None  # as in Kafka
+    return error

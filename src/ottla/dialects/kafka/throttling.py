@@ -1,0 +1,54 @@
+"""Applies client quotas to Kafka requests. It is attached only once a quota exists.
+
+Produced bytes and request time are charged here. Handlers charge fetched bytes and partition mutations through
+`RequestContext.quota`, because those quotas change the response.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla.broker.broker import Broker
+from ottla.broker.security.quotas import PRODUCE, REQUEST_TIME, ConnectionQuota, QuotaManager
+from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
+
+OVERHEAD_SECONDS: Final = 30e-6
+"""An estimate of the time that a request takes outside its handler: socket calls, decoding and encoding."""
+
+
+class Throttling(Interceptor):
+    """Sets the throttle time of each response."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._quotas = broker.image.client_quotas
+        self._manager = QuotaManager(self._quotas, broker.config, broker.clock)
+
+    def allows_fast_path(self, context: RequestContext) -> bool:
+        """The fast path does not read the client id, so it is only for users whom no quota could limit."""
+        user = self._quota_of(context).user
+        return not (self._quotas.may_limit(PRODUCE, user) or self._quotas.may_limit(REQUEST_TIME, user))
+
+    def on_request(self, exchange: Exchange) -> Settled:
+        exchange.is_timed = self._quota_for(exchange).is_limited(REQUEST_TIME)
+        return None
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        quota = self._quota_for(exchange)
+        if exchange.header.api_key == ApiKey.PRODUCE:
+            quota.record(PRODUCE, exchange.request_bytes)
+        if response is not None:  # as in Kafka, acks=0 is exempt
+            quota.record_request_time(exchange.handler_seconds + OVERHEAD_SECONDS)
+        exchange.throttle_ms = max(exchange.throttle_ms, quota.take_throttle_ms())
+
+    def _quota_for(self, exchange: Exchange) -> ConnectionQuota:
+        quota = self._quota_of(exchange.context)
+        quota.client_id = exchange.header.client_id or ""
+        return quota
+
+    def _quota_of(self, context: RequestContext) -> ConnectionQuota:
+        if context.quota is None:
+            context.quota = ConnectionQuota(self._manager, context.principal)
+        return context.quota
