@@ -159,7 +159,7 @@ def test_what_was_not_produced_is_told_as_json_too(ottla: Ottla) -> None:
 
     code, out, err = ottla("produce", "small", "--json", "-k", ":", stdin=b"a:1\nb\n")
     assert (code, json.loads(out)["error"]) == (1, "standard input, line 2: no key separator ':' found")
-    assert err == "ottla: standard input, line 2: there is no key separator in it\n"
+    assert err == "ottla: standard input, line 2: no key separator ':' found\n"
 
 
 def test_whole_files_and_several_topics(ottla: Ottla, tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -45,9 +45,6 @@ def topics() -> None:
     """Create, list, describe, alter, grow, trim and delete topics."""
 
 
-topics.add_command(trim)
-
-
 def _admin(bootstrap: str) -> Admin:
     return Admin(bootstrap, cluster=cluster_settings())
 
@@ -356,3 +353,6 @@ def offsets(names: tuple[str, ...], at: str | None, as_json: bool, bootstrap: st
         return failed_rows(found.items())
 
     run(work())
+
+
+topics.add_command(trim)
