@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import struct
 import sys
 from typing import Final
@@ -57,6 +58,23 @@ def sync_all(descriptor: int) -> None:
         else:
             return
     os.fsync(descriptor)
+
+
+def sync_volume(path: str) -> bool:
+    """Sync the whole file system that contains `path`. Returns False if that failed or cannot be relied on."""
+    # Before Linux 5.8, syncfs does not report write errors.
+    if not _IS_LINUX or [int(part) for part in re.findall(r"\d+", os.uname().release)[:2]] < [5, 8]:
+        return False
+    try:
+        import ctypes  # slow to import, and missing from some Python builds
+
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            return bool(ctypes.CDLL(None).syncfs(descriptor) == 0)
+        finally:
+            os.close(descriptor)
+    except (ImportError, AttributeError, OSError):
+        return False
 
 
 def try_lock(descriptor: int, *, is_shared: bool) -> bool:

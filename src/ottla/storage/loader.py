@@ -1,10 +1,15 @@
-"""Opens partition logs: lazily on first use, or in parallel at startup after an unclean shutdown."""
+"""Opens partition logs: lazily on first use, or in parallel at startup after an unclean shutdown.
+
+With many logs, recovery is dominated by fixed costs per log. The volume is then synced once instead of file by file,
+and only large logs delay startup. A small log is recovered on first use, or else in the background.
+"""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
@@ -18,7 +23,7 @@ from ottla.model import (
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.log.recovery import LoadPoint, bytes_to_validate, load_log
 from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
@@ -32,12 +37,16 @@ _log = logging.getLogger(__name__)
 
 RECOVERY_OPEN_FILES: Final = 16
 """The limit on open segment files of one log during recovery."""
+MANY_LOGS: Final = 256
+"""Up to this many logs per directory are synced individually: syncing the volume also waits for other programs."""
+DEFERRED_BYTES: Final = 256 * 1024
+"""The most data that a deferred recovery validates, since it runs on the event loop."""
 
 
 class LogLoader:
     """The open logs in Kafka's format. All methods but `recover` run on the event loop."""
 
-    __slots__ = ("_context", "_expiration_ms", "_recovery_threads", "opened", "registry")
+    __slots__ = ("_context", "_deferred", "_expiration_ms", "_recovery_threads", "_synced", "opened", "registry")
 
     def __init__(self, registry: PartitionRegistry, context: LogContext, config: BrokerConfig) -> None:
         self.registry = registry
@@ -45,17 +54,55 @@ class LogLoader:
         self._context = context
         self._expiration_ms = config.integer("producer.id.expiration.ms")
         self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
+        self._synced: set[LogDirectory] = set()
+        self._deferred: list[TopicPartition] = []
 
     def recover(self) -> None:
-        """Recover all logs that were not closed cleanly. Failures are logged, and raised when the log is used."""
+        """Recover or defer the logs that were not closed cleanly. Failures are logged, and raised on use."""
         for directory in self.registry.directories:
             unclean = [
                 partition
                 for partition, location in self.registry.by_partition.items()
                 if location.directory is directory and not location.is_clean and location.has_kafka_format
             ]
+            if len(unclean) > MANY_LOGS and self._context.filesystem.sync_volume(directory.path):
+                self._synced.add(directory)
+                unclean = self._defer_small_logs(directory, unclean)
             if unclean:
                 self._recover_directory(directory, unclean)
+
+    def _defer_small_logs(self, directory: LogDirectory, unclean: list[TopicPartition]) -> list[TopicPartition]:
+        """Queue the small logs for `recover_deferred` and return the others."""
+        large: list[TopicPartition] = []
+        for partition in unclean:
+            path, recovery_point = directory.partition_path(partition), self.registry.location(partition).recovery_point
+            try:
+                is_small = bytes_to_validate(self._context.filesystem, path, recovery_point) <= DEFERRED_BYTES
+            except OSError:  # recovery reports the error
+                is_small = False
+            (self._deferred if is_small else large).append(partition)
+        if len(large) < len(unclean):
+            _log.warning(
+                "%s was not shut down cleanly: recovering %d small logs in the background",
+                directory.path,
+                len(unclean) - len(large),
+            )
+        return large
+
+    def recover_deferred(self) -> None:
+        """Recover one deferred log in each event-loop iteration, until none is left."""
+        while self._deferred:
+            partition = self._deferred.pop()
+            location = self.registry.by_partition.get(partition)
+            if location is not None and not location.is_clean and location.has_kafka_format:
+                self._context.offload.call_soon(self.recover_deferred)
+                with suppress(KafkaStorageError):  # already logged
+                    self.log(partition)
+                return
+
+    def cancel_deferred(self) -> None:
+        """Leave the remaining logs to the next startup. Their directories get no clean-shutdown file."""
+        self._deferred.clear()
 
     def _recover_directory(self, directory: LogDirectory, unclean: list[TopicPartition]) -> None:
         started = self._context.clock.monotonic()
@@ -112,7 +159,9 @@ class LogLoader:
 
     def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
         directory = location.directory.partition_path(partition)
-        point = LoadPoint(location.is_clean, location.recovery_point, location.log_start_offset)
+        point = LoadPoint(
+            location.is_clean, location.recovery_point, location.log_start_offset, location.directory in self._synced
+        )
         return load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
 
     def open_metadata_log(self, directory: LogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:

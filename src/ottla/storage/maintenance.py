@@ -110,6 +110,7 @@ class LogMaintenance:
         self._scheduler = scheduler
         self._deletions.on_add = scheduler.reschedule
         scheduler.start(settings)
+        logs.recover_deferred()
 
     def configure(self, settings: BrokerConfig) -> None:
         """Apply changed cleaner settings."""
@@ -121,6 +122,7 @@ class LogMaintenance:
 
     def stop(self) -> None:
         """Start no more tasks."""
+        self._logs.cancel_deferred()
         if self._scheduler is not None:
             self._scheduler.stop()
 

@@ -188,6 +188,9 @@ class FaultyFileSystem:
         self._meet("sync_directory", path)
         self._files.sync_directory(path)
 
+    def sync_volume(self, path: str) -> bool:
+        return self._files.sync_volume(path)
+
     def make_read_only(self, path: str) -> None:
         self._files.make_read_only(path)
 

@@ -287,6 +287,9 @@ class MemoryFileSystem:
             if os.path.dirname(change.path) == path:
                 change.apply(self._durable_names)
 
+    def sync_volume(self, path: str) -> bool:
+        return False
+
     def make_read_only(self, path: str) -> None:
         self._inode(path)
 

@@ -23,6 +23,7 @@ from ottla.system import (
     preallocate,
     sync_all,
     sync_data,
+    sync_volume,
     try_lock,
 )
 
@@ -124,6 +125,9 @@ class FileSystem(Protocol):
 
     def sync_directory(self, path: str) -> None:
         """Sync a directory's entries."""
+
+    def sync_volume(self, path: str) -> bool:
+        """Sync everything on the volume that holds `path`. After False, files must be synced one by one."""
 
     def make_read_only(self, path: str) -> None:
         """Give a finished file the mode 0400, as Kafka does with metadata snapshots."""
@@ -328,6 +332,9 @@ class LocalFileSystem:
 
     def sync_directory(self, path: str) -> None:
         _sync_directory(path)
+
+    def sync_volume(self, path: str) -> bool:
+        return sync_volume(path)
 
     def make_read_only(self, path: str) -> None:
         os.chmod(path, _READ_ONLY_MODE)

@@ -284,6 +284,9 @@ class OverlayFileSystem:
     def sync_directory(self, path: str) -> None:
         """Do nothing: changes stay in memory."""
 
+    def sync_volume(self, path: str) -> bool:
+        return True
+
     def make_read_only(self, path: str) -> None:
         self._get(path)
 

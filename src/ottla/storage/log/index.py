@@ -27,6 +27,7 @@ from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.files import FileSystem
 
 _OFFSET_ENTRY: Final = struct.Struct(">ii")
+_OFFSET_ENTRY_BYTES: Final = 8
 _TIME_ENTRY: Final = struct.Struct(">qi")
 _WARM_ENTRIES: Final = 8192 // _OFFSET_ENTRY.size
 """The tail of an index that Kafka searches first, because it is most likely cached."""
@@ -51,6 +52,11 @@ class TimestampPosition(NamedTuple):
 
     timestamp_ms: int
     offset: int
+
+
+def _read_int32(data: bytearray, at: int) -> int:
+    """Read a signed big-endian number without the tuple that `Struct.unpack_from` allocates."""
+    return ((data[at] ^ 0x80) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]) - (1 << 31)
 
 
 class _IndexFile(ABC):
@@ -218,15 +224,24 @@ class OffsetIndex(_IndexFile):
 
     def lookup(self, offset: int) -> OffsetPosition:
         """Return the last entry at or below `offset`; the beginning of the segment when there is none."""
-        low, high = 0, len(self)
+        count = self._count_up_to(offset)
+        return self[count - 1] if count else OffsetPosition(self._base_offset, 0)
+
+    def position_at_or_above(self, offset: int) -> int:
+        """Return the position of the first entry at or above `offset`, or -1."""
+        slot = self._count_up_to(offset - 1)
+        return _read_int32(self._entries, slot * _OFFSET_ENTRY_BYTES + 4) if slot < self._count else -1
+
+    def _count_up_to(self, offset: int) -> int:
+        low, high, entries = 0, self._count, self._entries
         relative_offset = offset - self._base_offset
         while low < high:
             middle = (low + high) >> 1
-            if _OFFSET_ENTRY.unpack_from(self._entries, middle * _OFFSET_ENTRY.size)[0] <= relative_offset:
+            if _read_int32(entries, middle * _OFFSET_ENTRY_BYTES) <= relative_offset:
                 low = middle + 1
             else:
                 high = middle
-        return self[low - 1] if low else OffsetPosition(self._base_offset, 0)
+        return low
 
     def find_upper_bound(self, position: int) -> OffsetPosition | None:
         """Return the first entry after a file position, or None, as an upper bound for a read that ends there.

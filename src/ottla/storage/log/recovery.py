@@ -33,6 +33,7 @@ from ottla.records.legacy import LegacyBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
@@ -68,6 +69,8 @@ class LoadPoint(NamedTuple):
     is_clean: bool
     recovery_point: int
     log_start_offset: int
+    is_synced: bool = False
+    """True if the files were synced after the crash, so that recovery need not sync what it leaves unchanged."""
 
 
 class OffsetBounds(NamedTuple):
@@ -100,6 +103,16 @@ def load_log(
         return loader.load(point)
     except (OSError, KafkaError) as error:
         raise KafkaStorageError(f"{partition} in {directory} cannot be opened: {error}") from error
+
+
+def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: int) -> int:
+    """Return the size of the segments that recovery would read. Raises `OSError`."""
+    size_bytes = 0
+    for base_offset in reversed(file_offsets(filesystem.list(directory), LOG_SUFFIX)):
+        size_bytes += filesystem.size(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
+        if base_offset <= recovery_point:
+            break
+    return size_bytes
 
 
 def truncate_log(context: LogContext, log: PartitionLog, offset: int) -> None:
@@ -165,7 +178,7 @@ class _Loader:
         for segment in self._corrupt_txn_indexes:
             if self._segments.index(segment) < first_checked:
                 self._rebuild_txn_index(segment)
-        self._check_from(first_checked, point.recovery_point)
+        self._check_from(first_checked, point)
         is_reset = not self._segments or self._segments[-1].next_offset < point.log_start_offset
         if is_reset:
             self._start_at(point.log_start_offset)
@@ -377,14 +390,17 @@ class _Loader:
             if span.magic >= CURRENT_MAGIC:
                 _apply_batch(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
 
-    def _check_from(self, slot: int, recovery_point: int) -> None:
+    def _check_from(self, slot: int, point: LoadPoint) -> None:
         """Validate the segments from `slot` on and truncate the log at the first invalid batch."""
         checked = self._segments[slot:]
         known_epochs = self._epochs.entries
+        recovery_point = point.recovery_point
+        # The active segment's indexes may stay in memory, as in normal operation. Those of other segments may not.
+        is_synced = point.is_synced and len(checked) == 1 and MARK not in self._names
         for index, segment in enumerate(checked):
             following = checked[index + 1].base_offset if index + 1 < len(checked) else _NEVER
             trusted = OffsetBounds(recovery_point, following)
-            removed = recover_segment(segment, self._producers, self._epochs, trusted)
+            removed = recover_segment(segment, self._producers, self._epochs, trusted, stores_indexes=not is_synced)
             if removed:
                 dropped = self._segments[slot + index + 1 :]
                 self._truncated_bytes = removed + sum(later.size_bytes for later in dropped)
@@ -398,7 +414,7 @@ class _Loader:
                 del self._segments[slot + index + 1 :]
                 break
         if checked:
-            is_on_disk = not self._truncated_bytes and self._segments[-1].next_offset <= recovery_point
+            is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._epochs.store()
@@ -406,7 +422,7 @@ class _Loader:
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
         """Sync the recovered segments: a killed process may have left them only in the page cache.
 
-        If the log ends at or below its recovery point, only rebuilt transaction indexes need it.
+        If the data is known to be on disk, only rebuilt transaction indexes need it.
         """
         if is_on_disk and not any(len(segment.txn_index) for segment in checked):
             return
@@ -454,7 +470,12 @@ def _end_above_index(segment: Segment) -> int:
 
 
 def recover_segment(
-    segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, bounds: OffsetBounds = _ANY_OFFSETS
+    segment: Segment,
+    producers: ProducerStates,
+    epochs: LeaderEpochs,
+    bounds: OffsetBounds = _ANY_OFFSETS,
+    *,
+    stores_indexes: bool = True,
 ) -> int:
     """Validate and reindex a segment, truncating it at the first invalid batch.
 
@@ -478,8 +499,9 @@ def recover_segment(
     with suppress(ValueError):  # decreasing offsets, on which Kafka's startup fails here
         segment.end_time_index()
     segment.forget_tail()
-    segment.store_indexes()
     removed = size_bytes - segment.size_bytes
+    if stores_indexes or removed:
+        segment.store_indexes()
     if removed:
         file.truncate(segment.size_bytes)
     return removed

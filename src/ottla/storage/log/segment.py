@@ -428,10 +428,29 @@ class Segment:
         if self._tail_offsets and offset > self._tail_offsets[0]:
             return self._locate_in_tail(offset)
         self.load_indexes()
+        indexed = self._locate_indexed(offset)
+        if indexed is not None:
+            return indexed
         for span in self.batches_from(self.offset_index.lookup(offset).position):
             if span.last_offset >= offset:
                 return span
         return None
+
+    def _locate_indexed(self, offset: int) -> BatchSpan | None:
+        """Locate a batch that has its own index entry, as large batches do, by reading only its header."""
+        position = self.offset_index.position_at_or_above(offset)
+        if position < 0:
+            return None
+        head = self.file.get().pread(_WALK_HEAD.size, position)
+        if len(head) < _WALK_HEAD.size:
+            return None
+        fields: tuple[int, int, int, int, int] = _WALK_HEAD.unpack(head)
+        base_offset, length, magic, last_offset_delta, max_timestamp_ms = fields
+        size_bytes, last_offset = length + LOG_OVERHEAD_BYTES, base_offset + last_offset_delta
+        is_intact = magic == CURRENT_MAGIC and length >= _MIN_LENGTH and position + size_bytes <= self.size_bytes
+        if not is_intact or not base_offset <= offset <= last_offset:
+            return None
+        return BatchSpan(position, size_bytes, base_offset, last_offset, max_timestamp_ms, magic)
 
     def _locate_in_tail(self, offset: int) -> BatchSpan:
         """Locate a recent batch from memory. Its base offset assumes that no gap precedes it."""
