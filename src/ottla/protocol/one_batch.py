@@ -1,10 +1,9 @@
-"""The usual Produce request, one batch for one partition, read where it stands, answered without an object per field.
+"""The Produce fast path: parse a single-batch request in place and encode its response without message objects.
 
-Most requests of a busy broker are of this form, and on single records the general codec costs more than all else. This
-knows nothing but the form: versions 3 to 13, one topic, one partition, no transactional id, acks of 1 or all, no tagged
-fields, nothing behind, and a batch that is neither compressed nor transactional. Whatever is not of it,
-damaged or merely rare, is None here and goes the general way, which answers the same; a test holds both to the same
-bytes. (Compressed batches are left out since a refused one is looked at twice, and inflating twice is not cheap.)
+For small batches the general codec is the main cost. This handles versions 3 to 13 with one partition, acks of 1 or
+all, an uncompressed non-transactional batch, and no transactional id, tagged fields or trailing bytes. Anything else
+takes the general path; a test checks that both give identical responses. Compressed batches are excluded because a
+rejected batch is validated twice.
 """
 
 from __future__ import annotations
@@ -22,41 +21,40 @@ MIN_VERSION: Final = 3
 MAX_VERSION: Final = 13
 FLEXIBLE_FROM: Final = 9
 TOPIC_ID_FROM: Final = 13
-"""From here on a topic goes by its id."""
+"""The first version that identifies topics by id."""
 TOPIC_ID_BYTES: Final = 16
 LOG_START_FROM: Final = 5
 RECORD_ERRORS_FROM: Final = 8
 
 LEAST_BYTES: Final = 100
-"""No such request is shorter, with its size."""
+"""The minimum size of such a request, including its size prefix."""
 API_KEY_AT: Final = 4
 API_VERSION_AT: Final = 6
 CORRELATION_ID_AT: Final = 8
 CLIENT_ID_AT: Final = 12
 ATTRIBUTES_END: Final = 23
 RARE_BITS: Final = 0x17
-"""Of a batch's attributes: the codec, and whether it is part of a transaction."""
+"""The batch attributes that exclude the fast path: codec and transactional."""
 
 PLAIN_BYTES: Final = 34
-"""An answer without its size, name and log start, and what follows that: correlation id, counts, partition, error,
-offset and time."""
+"""The fixed part of a response: correlation id, counts, partition, error, offset and timestamp."""
 THROTTLE_TAIL: Final = bytes(4)
 RECORD_ERRORS_TAIL: Final = b"\0\0\0\0\xff\xff\0\0\0\0"
 """No record errors, no error message, no throttle time."""
 TAGLESS_ONE: Final = 0x0002
 COMPACT_ONE: Final = 2
 FLEXIBLE_TAIL: Final = b"\1\0\0\0\0\0\0\0\0"
-"""No record errors, no error message, no tags; no tags of the topic; no throttle time; no tags of the answer."""
+"""No record errors, error message or throttle time, and no tagged fields at any level."""
 FLEXIBLE_BYTES: Final = 46
 NO_TAGS: Final = b"\0\0\0"
-"""What ends a flexible request: no tags of the partition, the topic and the request."""
+"""The end of a flexible request: no tagged fields for the partition, topic or request."""
 
 
 @final
 class OneBatch:
-    """Such a request: what it says, and where the batch stands among what the reader has received (`FrameReader.view`).
+    """A fast-path request's fields and the position of its batch for `FrameReader.view`.
 
-    `frame_bytes` is its size with the size field.
+    `frame_bytes` includes the size prefix.
     """
 
     __slots__ = (
@@ -95,12 +93,12 @@ class OneBatch:
 
     @property
     def topic_id(self) -> TopicId | None:
-        """The topic's id; None where it goes by its name."""
+        """The topic id, or None if the request uses a name."""
         return TopicId(self._topic_field) if self.api_version >= TOPIC_ID_FROM else None
 
     @property
     def topic(self) -> str | None:
-        """The topic's name; None where it goes by its id, and for bytes that are no text."""
+        """The topic name, or None if the request uses an id or the name is not UTF-8."""
         if self.api_version >= TOPIC_ID_FROM:
             return None
         try:
@@ -109,7 +107,7 @@ class OneBatch:
             return None
 
     def is_like(self, other: OneBatch) -> bool:
-        """True when both are for the same partition under the same promise."""
+        """Return whether both requests have the same partition and acks."""
         return (
             self.partition == other.partition
             and self.acks == other.acks
@@ -123,7 +121,7 @@ class OneBatch:
         """Append the response frame."""
         version = self.api_version
         is_flexible = version >= FLEXIBLE_FROM
-        write_i32_be(out, i32(self._answer_bytes()))
+        write_i32_be(out, i32(self._response_bytes()))
         write_i32_be(out, i32(self._correlation_id))
         if is_flexible:
             write_i16_be(out, TAGLESS_ONE)
@@ -145,8 +143,8 @@ class OneBatch:
         else:
             out.write(RECORD_ERRORS_TAIL if version >= RECORD_ERRORS_FROM else THROTTLE_TAIL)
 
-    def _answer_bytes(self) -> i64:
-        """The size that stands before the answer."""
+    def _response_bytes(self) -> i64:
+        """Return the value of the response's size prefix."""
         name_bytes: i64 = len(self._topic_field)
         if self.api_version >= FLEXIBLE_FROM:
             return name_bytes + FLEXIBLE_BYTES
@@ -156,9 +154,9 @@ class OneBatch:
 
 
 def read_one_batch(reader: FrameReader, behind_bytes: i64 = 0) -> OneBatch | None:
-    """Return what the reader's next frame, or the one so many bytes behind, asks when it is of the usual form.
+    """Parse the reader's next frame, or one at an offset after it.
 
-    Else None, also when there is no whole frame.
+    Returns None if the frame is incomplete or not eligible for the fast path.
     """
     front = reader.front(behind_bytes)
     if len(front) < LEAST_BYTES or read_i16_be(front, API_KEY_AT) != PRODUCE:
@@ -190,7 +188,9 @@ def _read_plain(front: bytes, version: i64, body_at: i64, behind_bytes: i64) -> 
     if records_end != _frame_bytes(front):
         return None
     acks = i64(read_i16_be(front, body_at + 2))
-    return _usual(front, version, acks, front[name_at:name_end], 2, name_end + 4, records_at, records_end, behind_bytes)
+    return _if_eligible(
+        front, version, acks, front[name_at:name_end], 2, name_end + 4, records_at, records_end, behind_bytes
+    )
 
 
 def _read_flexible(front: bytes, version: i64, body_at: i64, behind_bytes: i64) -> OneBatch | None:
@@ -217,7 +217,7 @@ def _read_flexible(front: bytes, version: i64, body_at: i64, behind_bytes: i64) 
     if size < ATTRIBUTES_END or records_end + len(NO_TAGS) != _frame_bytes(front):
         return None
     acks = i64(read_i16_be(front, body_at + 2))
-    return _usual(
+    return _if_eligible(
         front, version, acks, front[topic_at:topic_end], 1, topic_end + 1, records_at, records_end, behind_bytes
     )
 
@@ -227,7 +227,7 @@ def _frame_bytes(front: bytes) -> i64:
     return i64(read_i32_be(front, 0)) + 4
 
 
-def _usual(
+def _if_eligible(
     front: bytes,
     version: i64,
     acks: i64,
@@ -238,7 +238,7 @@ def _usual(
     records_end: i64,
     behind_bytes: i64,
 ) -> OneBatch | None:
-    """Make the request, unless its acks or its batch are not usual."""
+    """Return the request if its acks and batch are eligible."""
     if acks not in (-1, 1) or records_end - records_at < ATTRIBUTES_END:
         return None
     if front[records_at + ATTRIBUTES_END - 1] & RARE_BITS:
