@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
@@ -20,10 +20,12 @@ from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
+from ottla.config.values import ConfigError
 from ottla.dialects.choice import Dialects
 from ottla.dialects.connection_gate import ConnectionGate
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
+from ottla.dialects.request_memory import RequestMemory
 from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
@@ -31,6 +33,9 @@ from ottla.errors import KafkaStorageError
 from ottla.storage.fs.files import FileSystem
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
+
+if TYPE_CHECKING:
+    from ottla.dialects.secure import SecureListeners
 
 DRAIN_SECONDS: Final = 2.0
 
@@ -55,6 +60,7 @@ class Server:
         self.admission = Admission()
         """Where interceptors of Kafka requests attach."""
         self.listeners: list[Listener] = []
+        self.secure_listeners: SecureListeners | None = None
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
         self._offload = LoopOffload(loop)
@@ -95,7 +101,7 @@ class Server:
             await self._open()
             for listener in self.listeners:
                 await self._listen(listener)
-        except (KafkaStorageError, MetadataRefused, OSError) as error:
+        except (ConfigError, KafkaStorageError, MetadataRefused, OSError) as error:
             await self.stop(0)
             raise StartError(str(error)) from error
         except BaseException:
@@ -117,7 +123,19 @@ class Server:
         await self._engine.activate(self._advertise())
         self._broker.load_topics()
         self._broker.load_coordinators()
+        if not self._is_read_only:
+            self._prepare_credentials(self._broker)
         self._engine.start_background_tasks()
+
+    def _prepare_credentials(self, broker: Broker) -> None:
+        if users := self.config.text("ottla.scram.initial.users"):
+            from ottla.broker.security.credentials import create_initial_users
+
+            create_initial_users(broker.metadata, users)
+        if self.config.text("delegation.token.secret.key"):
+            from ottla.broker.security.delegation_tokens import DelegationTokens
+
+            DelegationTokens(broker.metadata, self.clock).schedule_removal(self.timers)
 
     def _new_broker(self, parts: EngineParts) -> Broker:
         return Broker(
@@ -135,16 +153,23 @@ class Server:
     async def _bind(self, broker: Broker) -> None:
         idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)
         dialects = Dialects(broker, self._engine.jafka_logs, self.admission)
+        memory = RequestMemory(self.config, self.timers, self.clock)
         gate = ConnectionGate(broker.config, self.timers, self.clock, HostNames(self._offload).resolve)
         broker.metadata.settings.watch(gate.configure)
         gate.follow(broker.image.client_quotas)
         for configured in self.config.listeners:
             dialect = dialects.of(configured)
+            if configured.is_secured:
+                from ottla.dialects.secure import SecureListeners
+
+                self.secure_listeners = self.secure_listeners or SecureListeners(broker, self._offload)
+                dialect = await self.secure_listeners.secure(configured, dialect)
             listener = Listener(
                 configured.name,
                 dialect,
                 gate=gate,
                 idle=idle,
+                memory=memory,
                 offload=self._offload,
                 clock=self.clock,
                 sockets=SocketSettings.from_config(broker.config),

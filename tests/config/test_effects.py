@@ -20,6 +20,7 @@ from ottla.config.broker_config import PLAINLY_EFFECTIVE, REFUSED, BrokerConfig
 from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, LISTENER_SETTINGS
 from ottla.config.documentation import has_effect
 from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
+from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.reference import SECTIONS
 from ottla.config.setting import Scope, Setting
 from ottla.config.topic_settings import TOPIC_SETTINGS
@@ -121,6 +122,7 @@ def is_broker_setting_effective(name: str) -> bool:
         name in names_read(BROKER_READERS, 1)
         or name in names_read(LISTENER_READERS, 2)
         or name in REFUSED
+        or name in BUILT_IN_CLASSES
         or any(name in bounds for bounds in BOUNDS.values())
         or any(is_effective(Scope.GROUP, group) for group in groups)
     )

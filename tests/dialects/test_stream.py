@@ -47,6 +47,9 @@ class Silent:
     def received(self, received_bytes: int) -> None:
         pass
 
+    def buffered_bytes(self) -> int:
+        return 0
+
     def ended(self) -> bool:
         return False
 

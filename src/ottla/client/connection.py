@@ -8,12 +8,14 @@ backoff (KIP-144). Broker selection and retries belong to `cluster`.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from ssl import SSLContext
-from typing import Final, TypeVar, cast
+from functools import partial
+from ssl import SSLContext, SSLError
+from typing import Any, Final, TypeVar, cast
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
@@ -35,6 +37,9 @@ MUTING_FROM: Final = 2
 MAX_ANSWER_BYTES: Final = 256 * 1024 * 1024
 """Larger than any fetch response, and smaller than the first bytes of an HTTP or TLS response read as a size."""
 
+_REAUTHENTICATE_AT: Final = 0.85
+"""The fraction of a SASL session's lifetime after which the next request renews it."""
+_SASL_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 _CLOSE_TIMEOUT_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.002
 
@@ -50,7 +55,8 @@ class ConnectionSettings:
         request_timeout_ms: How long to wait for a response before closing the connection.
         connect_timeout_ms: How long to wait for a connection to open.
         ssl: The TLS context, or None for plaintext.
-        authenticate: Awaited on each new connection, after version negotiation and before any other request.
+        authenticate: Awaited on each new connection, after version negotiation and before any other request, and
+            again before a SASL session expires. See `ottla.client.security`.
     """
 
     client_id: str = "ottla"
@@ -79,18 +85,27 @@ class Connection(asyncio.BufferedProtocol):
         self._held: list[Sequence[bytes | memoryview]] | None = None
         """Requests delayed by throttling; None when the connection is not throttled."""
         self._unmute_timer: asyncio.TimerHandle | None = None
+        self._reauthenticate_at = math.inf
+        self._reauthentication: asyncio.Task[None] | None = None
+        self._postponed: deque[tuple[Callable[[], None], asyncio.Future[Any]]] = deque()
+        """Requests that wait for re-authentication: how to send each, and the caller's future."""
+        self._last_response_key: int | None = None
         self._queued_bytes = 0
         self._draining: deque[tuple[asyncio.Future[None], int, float]] = deque()
         """Requests without a response: the future, the request's end in the byte stream, and its deadline."""
 
     @property
     def is_open(self) -> bool:
-        return self._transport is not None and not self._transport.is_closing()
+        return self._reason is None and self._transport is not None and not self._transport.is_closing()
 
     @property
     def in_flight(self) -> int:
         """The number of requests that await a response."""
-        return len(self._waiting)
+        return len(self._waiting) + len(self._postponed)
+
+    @property
+    def request_timeout_ms(self) -> int:
+        return self._settings.request_timeout_ms
 
     def version_for(self, api_key: ApiKey, at_most: int | None = None) -> int:
         """Return the highest version that both sides support. Raises `UnsupportedVersion` if there is none."""
@@ -106,19 +121,33 @@ class Connection(asyncio.BufferedProtocol):
         self, api_key: ApiKey, request: Message, api_version: int, timeout_ms: int | None = None
     ) -> asyncio.Future[Message]:
         """Send a request. The future gives the response, or raises `ConnectionLost`."""
-        answer = self._loop.create_future()
+        answer: asyncio.Future[Message] = self._loop.create_future()
         if not self.is_open:
             answer.set_exception(self._lost_because())
-            return answer
+        elif self._needs_reauthentication() and api_key not in _SASL_APIS:
+            self._postpone(partial(self._send, api_key, request, api_version, timeout_ms, answer), answer)
+        else:
+            self._send(api_key, request, api_version, timeout_ms, answer)
+        return answer
+
+    def _send(
+        self,
+        api_key: ApiKey,
+        request: Message,
+        api_version: int,
+        timeout_ms: int | None,
+        answer: asyncio.Future[Message],
+    ) -> None:
         assert self._transport is not None
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
         trace_request(self.address, api_key, api_version, correlation_id, buffers, answer)
         wait = 0.0 if self._held is None else max(0.0, self._muted_until - self._loop.time())
+        if self._reauthentication is not None:  # the handshake may be queued behind a long poll or a JoinGroup
+            wait = max([wait, *(earlier.when() - self._loop.time() for _, earlier in self._waiting)])
         timer = self._loop.call_later(seconds + wait, self._timed_out, API[api_key].name, seconds)
         self._waiting.append((answer, timer))
         self._write(buffers)
-        return answer
 
     def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> asyncio.Future[None]:
         """Send a request that has no response (Produce with acks=0).
@@ -127,16 +156,22 @@ class Connection(asyncio.BufferedProtocol):
         """
         if not self.is_open:
             raise self._lost_because()
+        sent: asyncio.Future[None] = self._loop.create_future()
+        if self._needs_reauthentication():
+            self._postpone(partial(self._send_unanswered, api_key, request, api_version, sent), sent)
+        else:
+            self._send_unanswered(api_key, request, api_version, sent)
+        return sent
+
+    def _send_unanswered(self, api_key: ApiKey, request: Message, api_version: int, sent: asyncio.Future[None]) -> None:
         assert self._transport is not None
         correlation_id, buffers = self._machine.send(api_key, api_version, request, has_answer=False)
         trace_request(self.address, api_key, api_version, correlation_id, buffers)
         self._write(buffers)
         if not self._draining:
             self._loop.call_soon(self._poll_drain)
-        sent: asyncio.Future[None] = self._loop.create_future()
         deadline = max(self._loop.time(), self._muted_until) + self._settings.request_timeout_ms / 1000
         self._draining.append((sent, self._queued_bytes, deadline))
-        return sent
 
     def _poll_drain(self) -> None:
         """Complete the requests that were written. Polls, since `resume_writing` is only called after a pause."""
@@ -195,6 +230,10 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._reason is None:
             self._reason = "the broker closed the connection" if exc is None else _reason(exc)
+            if not isinstance(exc, SSLError):
+                self._reason += self._security_hint()
+        if self._reauthentication is not None:
+            self._reauthentication.cancel()
         self._drop_held()
         while self._draining:
             self._draining.popleft()[0].set_exception(self._lost_because())
@@ -203,12 +242,14 @@ class Connection(asyncio.BufferedProtocol):
             timer.cancel()
             if not future.done():
                 future.set_exception(self._lost_because())
+        self._send_postponed()  # which fails them
         if not self._lost.done():
             self._lost.set_result(None)
         if self.on_lost is not None:
             self.on_lost(self)
 
     def _settle(self, answer: Answer) -> None:
+        self._last_response_key = answer.api_key
         future, timer = self._waiting.popleft()
         timer.cancel()
         if not future.done():  # a caller may have stopped waiting
@@ -216,6 +257,51 @@ class Connection(asyncio.BufferedProtocol):
         throttle_time_ms = getattr(answer.message, "throttle_time_ms", 0)
         if throttle_time_ms > 0 and self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= MUTING_FROM:
             self._mute(throttle_time_ms / 1000)
+
+    def _security_hint(self) -> str:
+        """Brokers disconnect silently if security.protocol is wrong. When they do so suggests what they expected."""
+        if self._last_response_key is None:
+            return f" (does it require {'TLS' if self._settings.ssl is None else 'a client certificate'}?)"
+        if self._last_response_key == ApiKey.API_VERSIONS and self._settings.authenticate is None:
+            return " (does it require SASL?)"
+        return ""
+
+    # ---- re-authentication (KIP-368)
+
+    def set_session_lifetime(self, lifetime_ms: int) -> None:
+        """Record how long the SASL session lasts; 0 means that it does not expire."""
+        seconds = lifetime_ms / 1000 if lifetime_ms > 0 else math.inf
+        self._reauthenticate_at = self._loop.time() + seconds * _REAUTHENTICATE_AT
+
+    def _needs_reauthentication(self) -> bool:
+        return self._reauthentication is not None or self._loop.time() >= self._reauthenticate_at
+
+    def _postpone(self, send: Callable[[], None], result: asyncio.Future[Any]) -> None:
+        self._postponed.append((send, result))
+        if self._reauthentication is None:
+            self._reauthentication = self._loop.create_task(self._reauthenticate())
+
+    async def _reauthenticate(self) -> None:
+        assert self._settings.authenticate is not None
+        try:
+            await self._settings.authenticate(self)
+        except Exception as error:  # callers reconnect, and a permanent failure is raised by that login
+            if self.is_open:
+                self._abort(f"re-authentication failed: {error}")
+        else:
+            self._reauthentication = None
+            self._send_postponed()
+
+    def _send_postponed(self) -> None:
+        while self._postponed:
+            send, result = self._postponed.popleft()
+            try:
+                if not self.is_open:
+                    raise self._lost_because()
+                send()
+            except Exception as error:
+                if not result.done():
+                    result.set_exception(error)
 
     # ---- throttling
 
@@ -306,6 +392,8 @@ async def open_connection(host: str, port: int, settings: ConnectionSettings) ->
     except TimeoutError:
         raise ConnectionLost(address, f"no connection within {settings.connect_timeout_ms / 1000:g} s") from None
     except OSError as error:
+        if settings.ssl is not None and isinstance(error, ConnectionResetError):
+            raise ConnectionLost(address, "closed during the TLS handshake (does the listener use TLS?)") from error
         raise ConnectionLost(address, _reason(error)) from error
     except UnicodeError as error:  # configured and advertised host names are not validated earlier
         raise ConnectionLost(address, "invalid host name") from error
@@ -332,6 +420,10 @@ def _ranges(response: ApiVersionsResponse) -> Mapping[int, tuple[int, int]]:
 
 def _reason(error: Exception) -> str:
     """Return a short description of a socket error."""
+    if isinstance(error, SSLError):
+        from ottla.security.tls.contexts import describe_error
+
+        return f"TLS failed: {describe_error(error)}"
     if isinstance(error, ConnectionRefusedError) or "Connect call failed" in str(error):
         return "connection refused"
     if isinstance(error, OSError) and error.strerror:

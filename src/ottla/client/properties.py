@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 from ottla.client.cluster import ClusterSettings
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
+from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
@@ -94,6 +95,8 @@ def _assignors(text: str) -> tuple[str, ...]:
 
 
 _BOOLEAN: Final = _with_special({"1": True, "0": False}, _choice(true=True, false=False))
+_FLAG: Final = _with_special({"1": "true", "0": "false"}, _choice("true", "false"))
+"""A boolean as text, which is how all security properties are passed on."""
 _LEVEL: Final = _with_special({"-1": None}, _integer(-131_072, 22))
 _SECURE_PROTOCOLS: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LIBRDKAFKA_RESETS: Final = {
@@ -111,7 +114,42 @@ _JAVA_ASSIGNORS: Final = {
 
 PROPERTIES: Final[Mapping[str, Property]] = {
     "bootstrap.servers": Property("client", _bootstrap, aliases=("metadata.broker.list",)),
-    "security.protocol": Property("security", _choice("PLAINTEXT")),
+    "security.protocol": Property("security", _choice("PLAINTEXT", *_SECURE_PROTOCOLS)),
+    "enable.ssl.certificate.verification": Property("security", _FLAG),
+    "ssl.certificate.location": Property("security", str),
+    "ssl.cipher.suites": Property("security", str),
+    "ssl.crl.location": Property("security", str),
+    "ssl.enabled.protocols": Property("security", str),
+    "ssl.endpoint.identification.algorithm": Property("security", str),
+    "ssl.key.location": Property("security", str),
+    "ssl.key.password": Property("security", str),
+    "ssl.keystore.certificate.chain": Property("security", str, aliases=("ssl.certificate.pem",)),
+    "ssl.keystore.key": Property("security", str, aliases=("ssl.key.pem",)),
+    "ssl.keystore.location": Property("security", str),
+    "ssl.keystore.password": Property("security", str),
+    "ssl.keystore.type": Property("security", str),
+    "ssl.truststore.certificates": Property("security", str, aliases=("ssl.ca.pem",)),
+    "ssl.truststore.location": Property("security", str, aliases=("ssl.ca.location",)),
+    "ssl.truststore.password": Property("security", str),
+    "ssl.truststore.type": Property("security", str),
+    "sasl.mechanism": Property("security", str, aliases=("sasl.mechanisms",)),
+    "sasl.jaas.config": Property("security", str),
+    "sasl.username": Property("security", str),
+    "sasl.password": Property("security", str),
+    "sasl.login.callback.handler.class": Property("security", str),
+    "enable.sasl.oauthbearer.unsecure.jwt": Property("security", _FLAG),
+    "https.ca.location": Property("security", str),
+    "sasl.oauthbearer.client.credentials.client.id": Property("security", str, aliases=("sasl.oauthbearer.client.id",)),
+    "sasl.oauthbearer.client.credentials.client.secret": Property(
+        "security", str, aliases=("sasl.oauthbearer.client.secret",)
+    ),
+    "sasl.oauthbearer.config": Property("security", str),
+    "sasl.oauthbearer.extensions": Property("security", str),
+    "sasl.oauthbearer.header.urlencode": Property("security", _FLAG),
+    "sasl.oauthbearer.method": Property("security", _choice("default", "oidc")),
+    "sasl.oauthbearer.scope": Property("security", str),
+    "sasl.oauthbearer.token.endpoint.url": Property("security", str),
+    "config.providers": Property("client", str),
     "client.id": Property("connection", str),
     "request.timeout.ms": Property("connection", _integer(1), aliases=("socket.timeout.ms",)),
     "socket.connection.setup.timeout.ms": Property("connection", _integer(1), "connect_timeout_ms"),
@@ -177,7 +215,7 @@ class ClientProperties:
     """Validated client properties. Each `*_settings` method applies them on top of the given defaults.
 
     Attributes:
-        ignored: The given names that this client does not support.
+        ignored: The given names that this client does not support, or that `security.protocol` does not use.
     """
 
     def __init__(self, *sources: Mapping[str, object]) -> None:
@@ -193,11 +231,19 @@ class ClientProperties:
                     name = canonical_name(given)
                     texts.pop(name, None)  # keep precedence order: two properties may set the same field
                     texts[name] = ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
+        if texts.get("config.providers"):
+            from ottla.config.providers import resolve_placeholders
+
+            texts = {name: text.strip() for name, text in resolve_placeholders(texts).items()}
+        for name, text in texts.items():
+            reject_custom_class(name, name, text)
         for address in texts.get("bootstrap.servers", "").split(","):
             scheme = address.strip().rpartition("://")[0].upper()
             if scheme in _SECURE_PROTOCOLS:  # SSL://host must not fall back to plaintext
                 texts.setdefault("security.protocol", scheme)
-        self.ignored = tuple(name for name in texts if name not in PROPERTIES)
+        protocol = texts.get("security.protocol", "").lower()
+        unused = tuple(f"{layer}." for layer in ("ssl", "sasl") if layer not in protocol)
+        self.ignored = tuple(name for name in texts if name not in PROPERTIES or name.startswith(unused))
         self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
 
     @classmethod
@@ -220,9 +266,14 @@ class ClientProperties:
         return self._values.get(name, default)
 
     def cluster_settings(self, defaults: ClusterSettings | None = None) -> ClusterSettings:
-        """Return the `cluster` argument of a producer, consumer or admin client."""
+        """Return the `cluster` argument of a producer, consumer or admin client. Raises `ConfigError`."""
         defaults = defaults or ClusterSettings()
         connection = replace(defaults.connection, **self._fields("connection"))
+        if self.get("security.protocol") in _SECURE_PROTOCOLS:
+            from ottla.client.security.configuration import apply_security
+
+            security = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "security"}
+            connection = apply_security(connection, security)
         return replace(defaults, connection=connection, **self._fields("cluster"))
 
     def producer_settings(self, defaults: ProducerSettings | None = None) -> ProducerSettings:

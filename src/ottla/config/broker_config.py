@@ -20,8 +20,10 @@ from ottla.config.broker_settings import (
     LISTENER_PREFIX,
     LISTENER_SETTINGS,
     broker_setting,
+    is_security_setting,
 )
 from ottla.config.jafka_properties import from_jafka, is_jafka
+from ottla.config.java_classes import reject_custom_class
 from ottla.config.listeners import OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
 from ottla.config.setting import READ_ONLY, Scope
 from ottla.config.topic_settings import TOPIC_SETTINGS
@@ -33,7 +35,6 @@ REFUSED: Final = {
     "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
     "create.topic.policy.class.name": "policies are Java classes, which cannot run here",
     "alter.config.policy.class.name": "policies are Java classes, which cannot run here",
-    "config.providers": "placeholders in values are not replaced",
 }
 """Unsupported settings that are unsafe to ignore. A non-empty value fails startup."""
 
@@ -41,6 +42,7 @@ STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAutho
 ENVIRONMENT_PREFIX: Final = "KAFKA_"
 ENVIRONMENT_MARKS: Final = {"_": ".", "__": "_", "___": "-"}
 """How underscores in a variable name map to characters of a setting name."""
+JAAS_OPTION: Final = "-Djava.security.auth.login.config="
 ADVERTISED: Final = "advertised.listeners"
 INTER_BROKER_LISTENER: Final = "inter.broker.listener.name"
 INTER_BROKER_PROTOCOL: Final = "security.inter.broker.protocol"
@@ -70,9 +72,12 @@ def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
     """Extract settings from environment variables, as Apache Kafka's container image does.
 
     `KAFKA_LOG_RETENTION_MS` is `log.retention.ms`; `__` is an underscore and `___` a dash. Variables that name no
-    setting, such as `KAFKA_OPTS`, are ignored.
+    setting are ignored, except for the JAAS file in `KAFKA_OPTS`.
     """
     properties: dict[str, str] = {}
+    for option in environment.get("KAFKA_OPTS", "").split():
+        if option.startswith(JAAS_OPTION):
+            properties["ottla.jaas.file"] = option.removeprefix(JAAS_OPTION).lstrip("=").removeprefix("file:")
     for variable, value in environment.items():
         if variable.startswith(ENVIRONMENT_PREFIX):
             name = re.sub("_{1,3}", _setting_mark, variable.removeprefix(ENVIRONMENT_PREFIX).lower())
@@ -111,11 +116,14 @@ class BrokerConfig:
         "log_dirs",
         "node_id",
         "raw",
+        "static",
         "warnings",
     )
 
     def __init__(self, raw: Mapping[str, str], values: Mapping[str, Value], warnings: list[str]) -> None:
         self.raw = raw
+        self.static = self
+        """This configuration without its dynamic settings."""
         self._values = values
         self.warnings = warnings
         self.node_id = self.integer("node.id")
@@ -130,15 +138,19 @@ class BrokerConfig:
         """Validate Kafka or Jafka properties. Raises `ConfigError` with one line that names the setting."""
         if is_jafka(properties):
             properties = from_jafka(properties)
+        if properties.get("config.providers"):
+            from ottla.config.providers import resolve_placeholders
+
+            properties = resolve_placeholders(properties)
         _reject_unsupported(properties)
         raw = _with_one_node_id(properties)
         values = {
             name: setting.parse(text) for name, text in raw.items() if (setting := broker_setting(name)) is not None
         }
-        warnings = [_unknown(name) for name in properties if not _is_known(name)] + _without_effect(properties)
+        warnings = [_unknown(name) for name in properties if not _is_known(name)]
         config = cls(raw, values, warnings)
-        warnings += config._values_without_effect()
         config._parse_listeners()
+        warnings += _without_effect(properties, config.listeners) + config._values_without_effect()
         config._check_consistency()
         return config
 
@@ -155,7 +167,21 @@ class BrokerConfig:
             value = setting.parse_stored(text)
             if value is not None:
                 raw[name], values[name] = text, value
+        return self._derive(raw, values)
+
+    def for_listener(self, listener: str, mechanism: str | None = None) -> BrokerConfig:
+        """Return a copy in which `listener.name.<listener>.[<mechanism>.]<name>` overrides each security setting."""
+        raw, values = dict(self.raw), dict(self._values)
+        for scope in (listener, f"{listener}.{mechanism}") if mechanism else (listener,):
+            for key, value in self._values.items():
+                name = key.removeprefix(f"{LISTENER_PREFIX}{scope.lower()}.")
+                if name != key and is_security_setting(name):
+                    raw[name], values[name] = self.raw[key], value
+        return self._derive(raw, values)
+
+    def _derive(self, raw: Mapping[str, str], values: Mapping[str, Value]) -> BrokerConfig:
         changed = BrokerConfig(raw, values, self.warnings)
+        changed.static = self.static
         changed.listeners, changed.advertised_listeners = self.listeners, self.advertised_listeners
         changed.controller_listeners = self.controller_listeners
         return changed
@@ -273,11 +299,6 @@ class BrokerConfig:
         self.listeners = tuple(listener for listener in every if listener.name not in controllers)
         if not self.listeners:
             raise ConfigError("listeners: all are in controller.listener.names; add a listener for clients")
-        for listener in self.listeners:
-            if listener.security_protocol not in ("PLAINTEXT", *OTHER_DIALECTS):
-                raise ConfigError(
-                    f"listeners: {listener} asks for {listener.security_protocol}, which is not served yet"
-                )
         self.controller_listeners = tuple(listener for listener in every if listener.name in controllers)
         self._parse_advertised(dict.fromkeys(controllers, "PLAINTEXT") | protocols)
         self._check_inter_broker_listener()
@@ -381,6 +402,9 @@ class BrokerConfig:
 
 
 def _reject_unsupported(properties: Mapping[str, str]) -> None:
+    for key, text in properties.items():
+        if setting := broker_setting(key):
+            reject_custom_class(key, setting.name, text)
     for name, reason in REFUSED.items():
         if properties.get(name, "").strip():
             raise ConfigError(f"{name}: {reason}; ignoring the setting would be less safe, so remove it to start")
@@ -398,30 +422,37 @@ def _with_one_node_id(properties: Mapping[str, str]) -> dict[str, str]:
 
 
 def _is_known(name: str) -> bool:
-    return name in REFUSED or broker_setting(name) is not None
+    return name in REFUSED or name.startswith("config.providers.") or broker_setting(name) is not None
 
 
 def _unknown(name: str) -> str:
     import difflib  # slow to import, and only needed for a typo
 
+    if re.fullmatch("[A-Za-z0-9+/]{40,}", name):  # possibly part of a private key, so do not log it
+        return "a line of base64 is not a setting; end each line of a multi-line value with a backslash"
     near = difflib.get_close_matches(name, BROKER_SETTINGS, n=1, cutoff=0.85)
     hint = f"; did you mean {near[0]}?" if near else ""
     return f"{name} is not a setting and has no effect{hint}"
 
 
-def _without_effect(names: Iterable[str]) -> list[str]:
+def _without_effect(names: Iterable[str], listeners: Iterable[Listener]) -> list[str]:
     """Report all known settings without effect in one line, since a Kafka file has many."""
     names = [name for name in names if name not in PLAINLY_EFFECTIVE]
     if not names:
         return []
     from ottla.config.documentation import has_effect  # large, and not needed without a configuration file
 
+    secured = tuple(f"{LISTENER_PREFIX}{listener.name.lower()}." for listener in listeners if listener.is_secured)
+
     def is_ignored(name: str) -> bool:
         setting = broker_setting(name)
         if setting is None:
             return False
-        is_for_all = name == setting.name or setting.name in LISTENER_SETTINGS
-        return not is_for_all or not has_effect(Scope.BROKER, setting.name)
+        if is_security_setting(setting.name):
+            applies = bool(secured) if name == setting.name else name.startswith(secured)
+        else:
+            applies = name == setting.name or setting.name in LISTENER_SETTINGS
+        return not applies or not has_effect(Scope.BROKER, setting.name)
 
     ignored = [name for name in names if is_ignored(name)]
     return [f"without effect here: {', '.join(ignored)}"] if ignored else []

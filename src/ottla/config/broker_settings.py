@@ -815,8 +815,10 @@ OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
         # In Kafka these two belong to the authorizer, so DescribeConfigs does not list them either.
         Setting("allow.everyone.if.no.acl.found", BOOLEAN, False, None, MEDIUM, READ_ONLY),
         Setting("super.users", STRING, "", None, MEDIUM, READ_ONLY),
+        Setting("ottla.authentication.timeout.ms", INT, 10_000, at_least(1), LOW, READ_ONLY),
         Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY),
         Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY),
+        Setting("ottla.jaas.file", STRING, None, None, LOW, READ_ONLY),
         Setting("ottla.jafka.file.size", LONG, 1_073_741_824, at_least(6), LOW, READ_ONLY),
         Setting("ottla.jafka.flush.intervals", LIST, (), BY_TOPIC, LOW, READ_ONLY),
         Setting("ottla.jafka.flush.messages", INT, 500, at_least(1), LOW, READ_ONLY),
@@ -827,6 +829,7 @@ OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
         Setting("ottla.jafka.retention.hours", LIST, (), BY_TOPIC, LOW, READ_ONLY),
         Setting("ottla.lite.errors", STRING, "frame", one_of("frame", "close"), LOW, READ_ONLY),
         Setting("ottla.lite.keep.alive", BOOLEAN, False, None, LOW, READ_ONLY),
+        Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY),
     ]
 )
 """Ottla's settings. DescribeConfigs returns them only when they are requested by name."""
@@ -841,10 +844,16 @@ LISTENER_SETTINGS: Final = frozenset(
         "max.connections",
         "ottla.lite.errors",
         "ottla.lite.keep.alive",
+        "sasl.server.max.receive.size",
         "socket.request.max.bytes",
     }
 )
-"""The settings that take effect with a listener prefix."""
+"""The settings that take effect with a listener prefix, besides the security settings."""
+
+
+def is_security_setting(name: str) -> bool:
+    """Return whether an unprefixed setting configures a listener's TLS or SASL."""
+    return name.startswith(("ssl.", "sasl.")) or name in ("connections.max.reauth.ms", "ottla.jaas.file")
 
 
 def broker_setting(name: str) -> Setting | None:

@@ -17,7 +17,12 @@ NO_EFFECT: Final = "No effect: "
 ONE_LOOP: Final = "No effect: Ottla has one event loop and sizes its own threads."
 ONE_REPLICA: Final = "No effect: Ottla keeps one replica."
 OWN_CONTROLLER: Final = "No effect: Ottla is its own controller."
-NO_SECURITY: Final = "No effect: TLS and SASL are not supported."
+NO_KERBEROS: Final = "No effect: Kerberos is not supported."
+NO_LOGIN: Final = "No effect: the broker does not log in to other servers with SASL."
+NO_SCOPES: Final = "No effect: authorization uses the principal, not scopes."
+ANY_CERTIFICATE: Final = "No effect: a reloaded certificate may have any names."
+OPENSSL: Final = "No effect: Ottla uses OpenSSL."
+BUILT_IN_ONLY: Final = "A custom class fails startup."
 NO_TIERS: Final = "No effect: there is no tiered storage."
 NO_JAVA: Final = "No effect: Ottla cannot load Java classes."
 NO_PURGE: Final = "No effect: completed requests are removed immediately."
@@ -102,16 +107,14 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "client.quota.callback.class": "Java class that computes quotas. Not supported, so setting it fails startup.",
     "config.providers": (
-        "Names of providers that replace placeholders in values. Placeholders are not replaced, so setting it fails "
-        "startup."
+        "Aliases of the providers that resolve `${alias:[path:]key}` in values: Kafka's file, directory or "
+        "environment provider."
     ),
     "connection.failed.authentication.delay.ms": (
-        "Interval in milliseconds between a failed authentication and the close of the connection. " + NO_SECURITY
+        "Interval in milliseconds between a failed authentication and the close of the connection."
     ),
     "connections.max.idle.ms": "Milliseconds without a request after which a connection is closed; -1 never closes.",
-    "connections.max.reauth.ms": (
-        "Milliseconds after which a SASL connection must re-authenticate; 0 disables this. " + NO_SECURITY
-    ),
+    "connections.max.reauth.ms": ("Milliseconds after which a SASL connection must re-authenticate; 0 disables this."),
     "controlled.shutdown.enable": "Whether a stopping broker first hands its partitions to others. " + ONE_REPLICA,
     "controller.listener.names": (
         "Names of the listeners that belong to the controller. They are parsed and not opened, since Ottla is its own "
@@ -153,13 +156,11 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "default.replication.factor": "Replication factor of topics created automatically or without one.",
     "delegation.token.expiry.check.interval.ms": (
-        "Interval in milliseconds between checks for expired delegation tokens. " + NO_SECURITY
+        "Interval in milliseconds between checks for expired delegation tokens."
     ),
-    "delegation.token.expiry.time.ms": (
-        "Milliseconds that a delegation token lives unless it is renewed. " + NO_SECURITY
-    ),
-    "delegation.token.max.lifetime.ms": "Milliseconds after which a delegation token cannot be renewed. " + NO_SECURITY,
-    "delegation.token.secret.key": "Secret that delegation tokens are signed with. " + NO_SECURITY,
+    "delegation.token.expiry.time.ms": ("Milliseconds that a delegation token lives unless it is renewed."),
+    "delegation.token.max.lifetime.ms": "Milliseconds after which a delegation token cannot be renewed.",
+    "delegation.token.secret.key": "Secret that delegation tokens are signed with.",
     "delete.records.purgatory.purge.interval.requests": (
         "Number of delayed DeleteRecords requests between purges of the purgatory. " + NO_PURGE
     ),
@@ -401,7 +402,7 @@ BROKER: Final[Mapping[str, str]] = {
     "offsets.topic.segment.bytes": (
         "Segment size of `__consumer_offsets` in bytes; smaller ones are compacted and loaded sooner."
     ),
-    "principal.builder.class": "Java class that creates a principal from a connection. " + NO_JAVA,
+    "principal.builder.class": "Java class that creates a principal from a connection. " + BUILT_IN_ONLY,
     "process.roles": "The node's roles, never controller only. Defaults to both, since Ottla is its own controller.",
     "producer.id.expiration.check.interval.ms": (
         "Interval in milliseconds between checks for producer ids that have expired."
@@ -410,7 +411,9 @@ BROKER: Final[Mapping[str, str]] = {
     "producer.purgatory.purge.interval.requests": (
         "Number of delayed produce requests between purges of the purgatory. " + NO_PURGE
     ),
-    "queued.max.request.bytes": "Bytes of requests that may wait for a handler; -1 is no limit. " + OWN_BUFFERS,
+    "queued.max.request.bytes": (
+        "Bytes of incomplete requests above which large requests are received one at a time; -1 means 256 MiB."
+    ),
     "queued.max.requests": "Requests that may wait for a handler before sockets are no longer read. " + OWN_BUFFERS,
     "quota.window.num": "Number of samples over which client quotas and connection rates are measured.",
     "quota.window.size.seconds": "Duration in seconds of one quota sample.",
@@ -488,79 +491,73 @@ BROKER: Final[Mapping[str, str]] = {
     "replication.quota.window.num": "Samples kept for the throttle on replication. " + ONE_REPLICA,
     "replication.quota.window.size.seconds": "Duration in seconds of one quota sample. " + ONE_REPLICA,
     "request.timeout.ms": "Timeout in milliseconds for the broker's own requests to others. " + ONE_REPLICA,
-    "sasl.client.callback.handler.class": "Java class that handles SASL client callbacks. " + NO_SECURITY,
-    "sasl.enabled.mechanisms": "SASL mechanisms that clients may use. " + NO_SECURITY,
-    "sasl.jaas.config": "The JAAS login configuration, prefixed with the listener and mechanism. " + NO_SECURITY,
-    "sasl.kerberos.kinit.cmd": "Path of Kerberos' `kinit`. " + NO_SECURITY,
-    "sasl.kerberos.min.time.before.relogin": "Minimum time in milliseconds between Kerberos logins. " + NO_SECURITY,
-    "sasl.kerberos.principal.to.local.rules": "Rules that shorten Kerberos names. " + NO_SECURITY,
-    "sasl.kerberos.service.name": "Name of the Kerberos service. " + NO_SECURITY,
+    "sasl.client.callback.handler.class": "Java class that handles SASL client callbacks. " + BUILT_IN_ONLY,
+    "sasl.enabled.mechanisms": (
+        "SASL mechanisms that clients may use: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER."
+    ),
+    "sasl.jaas.config": "The JAAS login configuration, prefixed with the listener and mechanism.",
+    "sasl.kerberos.kinit.cmd": "Path of Kerberos' `kinit`. " + NO_KERBEROS,
+    "sasl.kerberos.min.time.before.relogin": "Minimum time in milliseconds between Kerberos logins. " + NO_KERBEROS,
+    "sasl.kerberos.principal.to.local.rules": "Rules that shorten Kerberos names. " + NO_KERBEROS,
+    "sasl.kerberos.service.name": "Name of the Kerberos service. " + NO_KERBEROS,
     "sasl.kerberos.ticket.renew.jitter": (
-        "Fraction by which the renewal of a ticket is varied at random. " + NO_SECURITY
+        "Fraction by which the renewal of a ticket is varied at random. " + NO_KERBEROS
     ),
-    "sasl.kerberos.ticket.renew.window.factor": "Fraction of a ticket's life after which it is renewed. " + NO_SECURITY,
-    "sasl.login.callback.handler.class": "Java class that handles SASL login callbacks. " + NO_SECURITY,
-    "sasl.login.class": "Java class that logs in. " + NO_SECURITY,
-    "sasl.login.connect.timeout.ms": "Timeout in milliseconds for connecting to an OAuth provider. " + NO_SECURITY,
-    "sasl.login.read.timeout.ms": "Timeout in milliseconds for an OAuth provider's response. " + NO_SECURITY,
+    "sasl.kerberos.ticket.renew.window.factor": "Fraction of a ticket's life after which it is renewed. " + NO_KERBEROS,
+    "sasl.login.callback.handler.class": "Java class that handles SASL login callbacks. " + BUILT_IN_ONLY,
+    "sasl.login.class": "Java class that logs in. " + BUILT_IN_ONLY,
+    "sasl.login.connect.timeout.ms": "Timeout in milliseconds for connecting to an OAuth provider. " + NO_LOGIN,
+    "sasl.login.read.timeout.ms": "Timeout in milliseconds for an OAuth provider's response. " + NO_LOGIN,
     "sasl.login.refresh.buffer.seconds": (
-        "Seconds before a credential ends by which it should be renewed. " + NO_SECURITY
+        "Seconds before a credential ends by which it should be renewed. " + NO_LOGIN
     ),
-    "sasl.login.refresh.min.period.seconds": "Seconds, at least, between renewals of a credential. " + NO_SECURITY,
-    "sasl.login.refresh.window.factor": "Fraction of a credential's life after which it is renewed. " + NO_SECURITY,
+    "sasl.login.refresh.min.period.seconds": "Seconds, at least, between renewals of a credential. " + NO_LOGIN,
+    "sasl.login.refresh.window.factor": "Fraction of a credential's life after which it is renewed. " + NO_LOGIN,
     "sasl.login.refresh.window.jitter": (
-        "Random jitter of the credential refresh time, as a fraction of its lifetime. " + NO_SECURITY
+        "Random jitter of the credential refresh time, as a fraction of its lifetime. " + NO_LOGIN
     ),
-    "sasl.login.retry.backoff.max.ms": "Maximum time in milliseconds before a failed login is retried. " + NO_SECURITY,
-    "sasl.login.retry.backoff.ms": "Milliseconds before a failed login is retried. " + NO_SECURITY,
-    "sasl.mechanism.controller.protocol": "SASL mechanism towards the controller. " + NO_SECURITY,
-    "sasl.mechanism.inter.broker.protocol": "SASL mechanism among brokers. " + NO_SECURITY,
-    "sasl.oauthbearer.allow.unverified.audience": (
-        "Whether tokens are accepted without checking their audience. " + NO_SECURITY
-    ),
-    "sasl.oauthbearer.allow.unverified.issuer": (
-        "Whether tokens are accepted without checking their issuer. " + NO_SECURITY
-    ),
-    "sasl.oauthbearer.assertion.algorithm": "Algorithm that signs an assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.claim.aud": "Audience claim of an assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.claim.exp.seconds": "Seconds that an assertion is valid. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.claim.iss": "Issuer claim of an assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.claim.jti.include": "Whether an assertion has an id of its own. " + NO_SECURITY,
+    "sasl.login.retry.backoff.max.ms": "Maximum time in milliseconds before a failed login is retried. " + NO_LOGIN,
+    "sasl.login.retry.backoff.ms": "Milliseconds before a failed login is retried. " + NO_LOGIN,
+    "sasl.mechanism.controller.protocol": "SASL mechanism towards the controller. " + NO_LOGIN,
+    "sasl.mechanism.inter.broker.protocol": "SASL mechanism among brokers. " + NO_LOGIN,
+    "sasl.oauthbearer.allow.unverified.audience": ("Whether tokens are accepted without checking their audience."),
+    "sasl.oauthbearer.allow.unverified.issuer": ("Whether tokens are accepted without checking their issuer."),
+    "sasl.oauthbearer.assertion.algorithm": "Algorithm that signs an assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.claim.aud": "Audience claim of an assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.claim.exp.seconds": "Seconds that an assertion is valid. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.claim.iss": "Issuer claim of an assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.claim.jti.include": "Whether an assertion has an id of its own. " + NO_LOGIN,
     "sasl.oauthbearer.assertion.claim.nbf.seconds": (
-        "Seconds before now from which an assertion is valid. " + NO_SECURITY
+        "Seconds before now from which an assertion is valid. " + NO_LOGIN
     ),
-    "sasl.oauthbearer.assertion.claim.sub": "Subject claim of an assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.file": "File with a ready assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.private.key.file": "File with the key that signs assertions. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.private.key.passphrase": "Passphrase of the key that signs assertions. " + NO_SECURITY,
-    "sasl.oauthbearer.assertion.template.file": "File with further claims and headers of an assertion. " + NO_SECURITY,
-    "sasl.oauthbearer.client.credentials.client.id": "Client id for an OAuth provider. " + NO_SECURITY,
-    "sasl.oauthbearer.client.credentials.client.secret": "Client secret for an OAuth provider. " + NO_SECURITY,
-    "sasl.oauthbearer.clock.skew.seconds": "Seconds by which the provider's clock may differ. " + NO_SECURITY,
-    "sasl.oauthbearer.expected.audience": "Accepted audiences; a token must have one of them. " + NO_SECURITY,
-    "sasl.oauthbearer.expected.issuer": "Issuer that a token must come from. " + NO_SECURITY,
-    "sasl.oauthbearer.jwks.endpoint.refresh.ms": (
-        "Interval in milliseconds between reads of the provider's keys. " + NO_SECURITY
-    ),
+    "sasl.oauthbearer.assertion.claim.sub": "Subject claim of an assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.file": "File with a ready assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.private.key.file": "File with the key that signs assertions. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.private.key.passphrase": "Passphrase of the key that signs assertions. " + NO_LOGIN,
+    "sasl.oauthbearer.assertion.template.file": "File with further claims and headers of an assertion. " + NO_LOGIN,
+    "sasl.oauthbearer.client.credentials.client.id": "Client id for an OAuth provider. " + NO_LOGIN,
+    "sasl.oauthbearer.client.credentials.client.secret": "Client secret for an OAuth provider. " + NO_LOGIN,
+    "sasl.oauthbearer.clock.skew.seconds": "Seconds by which the provider's clock may differ.",
+    "sasl.oauthbearer.expected.audience": "Accepted audiences; a token must have one of them.",
+    "sasl.oauthbearer.expected.issuer": "Issuer that a token must come from.",
+    "sasl.oauthbearer.jwks.endpoint.refresh.ms": ("Interval in milliseconds between reads of the provider's keys."),
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms": (
-        "Maximum time in milliseconds before a failed read of the keys is retried. " + NO_SECURITY
+        "Maximum time in milliseconds before a failed read of the keys is retried."
     ),
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms": (
-        "Milliseconds before a failed read of the keys is retried. " + NO_SECURITY
-    ),
-    "sasl.oauthbearer.jwks.endpoint.url": "Address of the provider's keys. " + NO_SECURITY,
-    "sasl.oauthbearer.jwt.retriever.class": "Java class that fetches tokens. " + NO_SECURITY,
-    "sasl.oauthbearer.jwt.validator.class": "Java class that checks tokens. " + NO_SECURITY,
-    "sasl.oauthbearer.scope": "The scope requested for a token. " + NO_SECURITY,
-    "sasl.oauthbearer.scope.claim.name": "Name of the scope claim. " + NO_SECURITY,
-    "sasl.oauthbearer.sub.claim.name": "Name of the subject claim. " + NO_SECURITY,
-    "sasl.oauthbearer.token.endpoint.url": "Address where tokens are fetched. " + NO_SECURITY,
-    "sasl.server.callback.handler.class": "Java class that handles SASL server callbacks. " + NO_SECURITY,
-    "sasl.server.max.receive.size": "Maximum size in bytes of one SASL message. " + NO_SECURITY,
+    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms": ("Milliseconds before a failed read of the keys is retried."),
+    "sasl.oauthbearer.jwks.endpoint.url": "Address of the provider's keys.",
+    "sasl.oauthbearer.jwt.retriever.class": "Java class that fetches tokens. " + NO_LOGIN,
+    "sasl.oauthbearer.jwt.validator.class": "Java class that checks tokens. " + BUILT_IN_ONLY,
+    "sasl.oauthbearer.scope": "The scope requested for a token. " + NO_LOGIN,
+    "sasl.oauthbearer.scope.claim.name": "Name of the scope claim. " + NO_SCOPES,
+    "sasl.oauthbearer.sub.claim.name": "Name of the subject claim.",
+    "sasl.oauthbearer.token.endpoint.url": "Address where tokens are fetched. " + NO_LOGIN,
+    "sasl.server.callback.handler.class": "Java class that handles SASL server callbacks. " + BUILT_IN_ONLY,
+    "sasl.server.max.receive.size": "Maximum size in bytes of a request before authentication.",
     "security.inter.broker.protocol": (
         "Security protocol between brokers, as an alternative to `inter.broker.listener.name`. Do not set both."
     ),
-    "security.providers": "Java classes of security providers. " + NO_SECURITY,
+    "security.providers": "Java classes of security providers. " + BUILT_IN_ONLY,
     "server.max.startup.time.ms": "Timeout in milliseconds for startup. " + OWN_BUFFERS,
     "share.coordinator.append.linger.ms": (
         "Milliseconds that the share coordinator batches records before it writes them; -1 adapts. " + OWN_BUFFERS
@@ -615,33 +612,31 @@ BROKER: Final[Mapping[str, str]] = {
     "socket.send.buffer.bytes": (
         "Send buffer of a client's socket in bytes; if it is -1 or not set, the system sizes it."
     ),
-    "ssl.allow.dn.changes": "Whether a new certificate may have another distinguished name. " + NO_SECURITY,
-    "ssl.allow.san.changes": "Whether a new certificate may lack alternative names of the old one. " + NO_SECURITY,
-    "ssl.cipher.suites": "Cipher suites that are allowed; an empty list leaves it to the library. " + NO_SECURITY,
-    "ssl.client.auth": (
-        "Whether clients must (`required`), may (`requested`) or need not show a certificate. " + NO_SECURITY
-    ),
-    "ssl.enabled.protocols": "TLS versions that are allowed. " + NO_SECURITY,
+    "ssl.allow.dn.changes": "Whether a new certificate may have another distinguished name. " + ANY_CERTIFICATE,
+    "ssl.allow.san.changes": "Whether a new certificate may lack alternative names of the old one. " + ANY_CERTIFICATE,
+    "ssl.cipher.suites": "Cipher suites that are allowed; an empty list leaves it to the library.",
+    "ssl.client.auth": ("Whether clients must (`required`), may (`requested`) or need not show a certificate."),
+    "ssl.enabled.protocols": "TLS versions that are allowed.",
     "ssl.endpoint.identification.algorithm": (
-        "How a host name is compared with a certificate; empty turns it off. " + NO_SECURITY
+        "Host name verification of outgoing connections; for the JWKS endpoint, set it as a JAAS option."
     ),
-    "ssl.engine.factory.class": "Java class that creates TLS engines. " + NO_SECURITY,
-    "ssl.key.password": "Password of the private key. " + NO_SECURITY,
-    "ssl.keymanager.algorithm": "Algorithm of Java's key manager. " + NO_SECURITY,
-    "ssl.keystore.certificate.chain": "Certificate chain in PEM format. " + NO_SECURITY,
-    "ssl.keystore.key": "Private key in PEM format. " + NO_SECURITY,
-    "ssl.keystore.location": "File of the key store. " + NO_SECURITY,
-    "ssl.keystore.password": "Password of the key store. " + NO_SECURITY,
-    "ssl.keystore.type": "Format of the key store. " + NO_SECURITY,
-    "ssl.principal.mapping.rules": "Rules that derive a principal from a certificate's name. " + NO_SECURITY,
-    "ssl.protocol": "TLS version that is tried first. " + NO_SECURITY,
-    "ssl.provider": "Java's provider of TLS. " + NO_SECURITY,
-    "ssl.secure.random.implementation": "Java's source of random numbers for TLS. " + NO_SECURITY,
-    "ssl.trustmanager.algorithm": "Algorithm of Java's trust manager. " + NO_SECURITY,
-    "ssl.truststore.certificates": "Trusted certificates in PEM format. " + NO_SECURITY,
-    "ssl.truststore.location": "File of the trust store. " + NO_SECURITY,
-    "ssl.truststore.password": "Password of the trust store. " + NO_SECURITY,
-    "ssl.truststore.type": "Format of the trust store. " + NO_SECURITY,
+    "ssl.engine.factory.class": "Java class that creates TLS engines. " + BUILT_IN_ONLY,
+    "ssl.key.password": "Password of the private key.",
+    "ssl.keymanager.algorithm": "Algorithm of Java's key manager. " + OPENSSL,
+    "ssl.keystore.certificate.chain": "Certificate chain in PEM format.",
+    "ssl.keystore.key": "Private key in PEM format.",
+    "ssl.keystore.location": "File of the key store.",
+    "ssl.keystore.password": "Password of the key store.",
+    "ssl.keystore.type": "Format of the key store. PEM and PKCS12 are detected from the content.",
+    "ssl.principal.mapping.rules": "Rules that derive a principal from a certificate's name.",
+    "ssl.protocol": "TLS version that is tried first. " + OPENSSL,
+    "ssl.provider": "Java's provider of TLS. " + OPENSSL,
+    "ssl.secure.random.implementation": "Java's source of random numbers for TLS. " + OPENSSL,
+    "ssl.trustmanager.algorithm": "Algorithm of Java's trust manager. " + OPENSSL,
+    "ssl.truststore.certificates": "Trusted certificates in PEM format.",
+    "ssl.truststore.location": "File of the trust store.",
+    "ssl.truststore.password": "Password of the trust store.",
+    "ssl.truststore.type": ("Format of the trust store. PEM and PKCS12 are detected from the content."),
     "telemetry.max.bytes": "Maximum size in bytes of metrics that a client pushes at once.",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": (
         "Interval in milliseconds between checks for transactions that have timed out and are to be aborted. "
@@ -678,6 +673,14 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "unstable.api.versions.enable": "Whether unstable API versions are advertised. " + NOTHING_UNSTABLE,
     "unstable.feature.versions.enable": "Whether unstable feature levels are allowed. " + NOTHING_UNSTABLE,
+    "ottla.authentication.timeout.ms": ("Milliseconds allowed for a TLS handshake, and again for a SASL exchange."),
+    "ottla.jaas.file": (
+        "Static JAAS file with a `KafkaServer` section. Also read from `-Djava.security.auth.login.config` in "
+        "`KAFKA_OPTS`."
+    ),
+    "ottla.scram.initial.users": (
+        "SCRAM users to create at startup if there are none, such as `SCRAM-SHA-512=[name=admin,password=secret]`."
+    ),
     "ottla.cluster.id": (
         "The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails if the "
         "directories belong to another cluster."

@@ -45,6 +45,18 @@ class Listener(NamedTuple):
         return self.security_protocol in SECURITY_PROTOCOLS
 
     @property
+    def uses_tls(self) -> bool:
+        return self.security_protocol in ("SSL", "SASL_SSL")
+
+    @property
+    def uses_sasl(self) -> bool:
+        return self.security_protocol in ("SASL_PLAINTEXT", "SASL_SSL")
+
+    @property
+    def is_secured(self) -> bool:
+        return self.uses_tls or self.uses_sasl
+
+    @property
     def binds_any_address(self) -> bool:
         """True for a wildcard host, which cannot be advertised."""
         return self.host in ANY_ADDRESS

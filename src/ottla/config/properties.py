@@ -43,14 +43,7 @@ def decode_properties(data: bytes) -> dict[str, str]:
         ConfigError: The file is UTF-16, UTF-32 or binary, or a key is garbled. Java reads such keys as unknown ones,
             which silently drops the settings, security settings included.
     """
-    if b"\0" in data:
-        raise ConfigError("the file contains NUL bytes, so it is UTF-16, UTF-32 or binary; save it as UTF-8")
-    # Concatenated files have a byte order mark at the start of each part.
-    data = data.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        text = data.decode("latin-1")
+    text = decode_text(data)
     for number, line in _logical_lines(text):
         for character in line[: _split(line)[0]] if line.strip() else "":
             if not character.isprintable() or character in _NOT_IN_KEYS:
@@ -65,6 +58,18 @@ def syntax_warnings(properties: Mapping[str, str]) -> Iterator[str]:
             yield f"{key}: the surrounding quotes are part of the value; remove them unless that is intended"
         elif re.search(r"[ \t]#", value):
             yield f"{key}: the text after '#' is part of the value; a comment needs its own line"
+
+
+def decode_text(data: bytes) -> str:
+    """Decode a configuration file as UTF-8 or Latin-1. Raises `ConfigError` for UTF-16, UTF-32 or binary data."""
+    if b"\0" in data:
+        raise ConfigError("the file contains NUL bytes, so it is UTF-16, UTF-32 or binary; save it as UTF-8")
+    # Concatenated files have a byte order mark at the start of each part.
+    data = data.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data.decode("latin-1")
 
 
 def format_properties(properties: Mapping[str, str]) -> str:

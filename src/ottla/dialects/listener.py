@@ -16,6 +16,7 @@ from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import Value
 from ottla.dialects.connection_gate import IPV4_BYTES, ConnectionGate, canonical_address, packed_address
+from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
@@ -147,6 +148,7 @@ class Listener:
         *,
         gate: ConnectionGate,
         idle: IdleConnections,
+        memory: RequestMemory,
         offload: Offload,
         clock: Clock,
         sockets: SocketSettings,
@@ -157,6 +159,7 @@ class Listener:
         self._dialect = dialect
         self._gate = gate
         self._idle = idle
+        self._memory = memory
         self._offload = offload
         self._clock = clock
         self._socket_settings = sockets
@@ -219,7 +222,7 @@ class Listener:
         stream.begin(self._dialect.connect(stream, peer))
 
     def _new_stream(self) -> Stream:
-        return Stream(self._on_accepted, self._on_closed, self._offload, self._clock)
+        return Stream(self._on_accepted, self._on_closed, self._offload, self._clock, self._memory)
 
     def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
         host, port = (transport.get_extra_info("peername") or ("", 0))[:2]

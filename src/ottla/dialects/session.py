@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from ottla.acls import ANONYMOUS
 from ottla.engine import FileSpan
 
 Part = bytes | memoryview | FileSpan
@@ -21,6 +22,18 @@ class Peer(NamedTuple):
     listener_name: str
     host: str
     port: int
+    principal: str = ANONYMOUS
+    """The identity in the TLS client certificate. SASL sets the principal later, on the request context."""
+
+
+class Encryption(Protocol):
+    """The sending half of a TLS connection."""
+
+    def encrypt(self, data: bytes | memoryview) -> bytes:
+        """Return the TLS records for `data`."""
+
+    def close_notify(self) -> bytes:
+        """Return the record that ends the connection."""
 
 
 class Channel(Protocol):
@@ -41,6 +54,12 @@ class Channel(Protocol):
 
     def resume_reading(self) -> None: ...
 
+    def start_encryption(self, encryption: Encryption) -> None:
+        """Encrypt everything that is written from now on."""
+
+    def end_input(self) -> None:
+        """Treat the input as ended: close as soon as the session is ready to read more."""
+
     def close(self) -> None:
         """Close the connection after all output is sent."""
 
@@ -56,6 +75,9 @@ class Session(Protocol):
 
     def received(self, received_bytes: int) -> None:
         """Process the bytes written to the buffer from `get_buffer`."""
+
+    def buffered_bytes(self) -> int:
+        """Return the memory held for requests that are incomplete or waiting."""
 
     def ended(self) -> bool:
         """Handle the peer's EOF. Return True to keep the connection open until `close`, for pending responses."""

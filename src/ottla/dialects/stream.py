@@ -5,6 +5,7 @@ This is the only module that does socket I/O. It chooses how output is sent:
 * Small parts are joined into one write.
 * A large file span is sent with `sendfile` while the transport's buffer is empty. When the socket is full, one copied
   chunk goes through the transport, so that `resume_writing` signals when to continue.
+* With TLS, spans are read and encrypted chunk by chunk, as the socket accepts them.
 * A span that is not in the page cache is first read on a worker thread, so the disk never blocks the loop.
 
 The transport's high-water mark is zero. A slow reader therefore costs the unsent part of one response plus references
@@ -20,7 +21,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, cast
 
 from ottla.clock import Clock
-from ottla.dialects.session import Part, Session
+from ottla.dialects.request_memory import RequestMemory
+from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
 from ottla.system import send_file
 
@@ -35,15 +37,19 @@ class Stream(asyncio.BufferedProtocol):
     """The `Channel` of one connection. The `connect` callback must eventually call `begin` or `abort`."""
 
     __slots__ = (
+        "_buffered",
         "_clock",
         "_connect",
         "_early",
+        "_encryption",
+        "_has_input_ended",
         "_is_closing",
         "_is_lost",
         "_is_paused",
         "_is_reading",
         "_is_warming",
         "_left",
+        "_memory",
         "_offload",
         "_on_lost",
         "_position",
@@ -53,6 +59,7 @@ class Stream(asyncio.BufferedProtocol):
         "_session",
         "_socket_fd",
         "_transport",
+        "_waits_for_memory",
         "last_active",
     )
 
@@ -62,7 +69,13 @@ class Stream(asyncio.BufferedProtocol):
         on_lost: Callable[[Stream], None],
         offload: Offload,
         clock: Clock,
+        memory: RequestMemory | None = None,
     ) -> None:
+        self._memory = memory
+        self._buffered = 0  # as last reported to `memory`
+        self._waits_for_memory = False
+        self._encryption: Encryption | None = None
+        self._has_input_ended = False
         self._connect = connect
         self._on_lost = on_lost
         self._offload = offload
@@ -106,6 +119,7 @@ class Stream(asyncio.BufferedProtocol):
             return
         self.last_active = self._clock.monotonic()
         self._session.received(nbytes)
+        self._account(self._session.buffered_bytes())
 
     def eof_received(self) -> bool:
         """Let the session decide whether a half-closed connection stays open."""
@@ -121,6 +135,7 @@ class Stream(asyncio.BufferedProtocol):
     def connection_lost(self, exc: BaseException | None) -> None:
         self._is_lost = True
         self._release_all()
+        self._account(0)
         if self._session is not None:
             self._session.lost()
         self._on_lost(self)
@@ -139,6 +154,28 @@ class Stream(asyncio.BufferedProtocol):
             buffer[:taken] = early[:taken]
             del early[:taken]
             session.received(taken)
+            self._account(session.buffered_bytes())
+
+    # -- request memory -------------------------------------------------------------------------------------------
+
+    def wait_for_memory(self, must_wait: bool) -> None:
+        """Stop or resume reading, independently of the session's own flow control."""
+        if must_wait != self._waits_for_memory:
+            self._waits_for_memory = must_wait
+            self._update_reading()
+
+    def _account(self, buffered: int) -> None:
+        if buffered != self._buffered and self._memory is not None:
+            self._buffered = buffered
+            self._memory.update(self, buffered)
+
+    def _update_reading(self) -> None:
+        if self._transport is None or self._transport.is_closing():
+            return
+        if self._is_reading and not self._waits_for_memory:
+            self._transport.resume_reading()
+        else:
+            self._transport.pause_reading()
 
     # -- what the session calls -----------------------------------------------------------------------------------
 
@@ -155,7 +192,7 @@ class Stream(asyncio.BufferedProtocol):
         if self._is_paused or self._is_warming or self._queue:
             self._queue.append(data)
         elif self._transport is not None and not self._is_closing:
-            self._transport.write(data)
+            self._transmit(data)
 
     def write_parts(self, parts: Sequence[Part]) -> None:
         """Queue parts for sending, in order. Spans are released even if they are never sent."""
@@ -167,22 +204,38 @@ class Stream(asyncio.BufferedProtocol):
             self._send()
 
     def pause_reading(self) -> None:
-        if self._is_reading and self._transport is not None and not self._transport.is_closing():
+        if self._is_reading:
             self._is_reading = False
-            self._transport.pause_reading()
+            self._update_reading()
 
     def resume_reading(self) -> None:
-        if not self._is_reading and self._transport is not None and not self._transport.is_closing():
+        if self._buffered and self._session is not None:  # it may have handled buffered requests since the last read
+            self._account(self._session.buffered_bytes())
+        if self._has_input_ended:
+            self.close()
+        elif not self._is_reading:
             self._is_reading = True
-            self._transport.resume_reading()
+            self._update_reading()
+
+    def start_encryption(self, encryption: Encryption) -> None:
+        """Encrypt everything that is written from now on."""
+        while self._queue:  # the end of the handshake
+            self._transmit(cast(bytes, self._queue.popleft()))
+        self._encryption = encryption
+
+    def end_input(self) -> None:
+        """Close as soon as the session is ready to read more, as at the end of a plaintext stream."""
+        self._has_input_ended = True
+        if self._is_reading:
+            self.close()
 
     def close(self) -> None:
         """Close the connection after all output is sent."""
         self._is_closing = True
         if self.is_congested:
             self.pause_reading()
-        elif self._transport is not None:
-            self._transport.close()
+        else:
+            self._close_transport()
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -201,8 +254,7 @@ class Stream(asyncio.BufferedProtocol):
         if self.is_congested:
             return
         if self._is_closing:
-            assert self._transport is not None
-            self._transport.close()
+            self._close_transport()
         elif self._session is not None:
             self._session.resume()
 
@@ -237,11 +289,20 @@ class Stream(asyncio.BufferedProtocol):
         self._write(gathered)
 
     def _write(self, gathered: list[bytes | memoryview]) -> None:
-        assert self._transport is not None
         if len(gathered) == 1:
-            self._transport.write(gathered[0])
+            self._transmit(gathered[0])
         elif gathered:
-            self._transport.write(b"".join(gathered))
+            self._transmit(b"".join(gathered))
+
+    def _transmit(self, data: bytes | memoryview) -> None:
+        assert self._transport is not None
+        self._transport.write(data if self._encryption is None else self._encryption.encrypt(data))
+
+    def _close_transport(self) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            if self._encryption is not None:
+                self._transport.write(self._encryption.close_notify())
+            self._transport.close()
 
     def _send_file(self, span: FileSpan) -> bool:
         """Send a span from its file. False when the socket is full: the rest follows at `resume_writing`."""
@@ -256,7 +317,7 @@ class Stream(asyncio.BufferedProtocol):
             if transport.is_closing():  # its descriptor may be reused by another connection
                 return False
             sent = 0
-            if not transport.get_write_buffer_size():
+            if self._encryption is None and not transport.get_write_buffer_size():
                 try:
                     sent = send_file(self._socket_fd, file_descriptor, self._position, self._left)
                 except OSError:  # the peer is gone
@@ -267,7 +328,7 @@ class Stream(asyncio.BufferedProtocol):
                 if not chunk:  # the file is shorter than the span, so the response cannot be completed
                     self.abort()
                     return False
-                transport.write(chunk)
+                self._transmit(chunk)
                 sent = len(chunk)
             self._position += sent
             self._left -= sent

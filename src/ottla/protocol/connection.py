@@ -123,6 +123,14 @@ class FrameReader:
         """Bytes of an unfinished frame that are waiting for the rest."""
         return self._end - self._at
 
+    @property
+    def allocated_bytes(self) -> int:
+        """The memory that this reader holds. Of a mapped buffer, only the written pages count."""
+        own = self._own
+        if own is None:
+            return 0
+        return len(own) if len(own) <= RESTING_BYTES else max(self._end, RESTING_BYTES)
+
     def get_buffer(self) -> memoryview:
         """Return a non-empty buffer to receive into."""
         own = self._own

@@ -26,7 +26,7 @@ from ottla.config.alter import (
     replace_all,
 )
 from ottla.config.broker_changes import MIN_INSYNC_REPLICAS
-from ottla.config.broker_config import BrokerConfig
+from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.resource_type import ResourceType
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError, UnknownTopicOrPartition
 
@@ -79,12 +79,29 @@ def _alter(view: MetadataView, alteration: ConfigAlteration, config: BrokerConfi
     if resource.type is ResourceType.TOPIC and resource.name:
         check_topic_name(resource.name)
     check_values(resource, current, changes, config)
+    if resource.type is ResourceType.BROKER and any(listener.is_secured for listener in config.listeners):
+        _check_security(view, resource, changes, config)
     if resource.type is ResourceType.TOPIC and view.topic(resource.name) is None:
         raise UnknownTopicOrPartition(f"The topic '{resource.name}' does not exist.")
     records = config_records(resource.type, resource.name, changes)
     if MIN_INSYNC_REPLICAS in changes and view.features.get(ELIGIBLE_LEADER_REPLICAS, 0) > 0:
         records += _clear_eligible_leaders(resource, changes)
     return records
+
+
+def _check_security(
+    view: MetadataView, resource: Resource, changes: Mapping[str, str | None], config: BrokerConfig
+) -> None:
+    from ottla.security.reconfiguration import check_security_changes
+
+    dynamic: dict[str, str] = {}
+    for name in ("", str(view.node_id)):
+        layer = {**view.configs(ResourceType.BROKER, name), **(changes if name == resource.name else {})}
+        dynamic.update((key, text) for key, text in layer.items() if text is not None)
+    try:
+        check_security_changes(config, config.static.with_changes(dynamic))
+    except ConfigError as error:
+        raise InvalidRequest(str(error)) from None
 
 
 def _changed_values(

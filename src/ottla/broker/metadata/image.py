@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla.broker.metadata.acls import AccessRules
 from ottla.broker.metadata.client_quotas import ClientQuotas
+from ottla.broker.metadata.records import DelegationTokenRecord
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
 from ottla.config.resource_type import ResourceType
@@ -121,6 +122,10 @@ class MetadataView(Protocol):
 
     @property
     def scram_users(self) -> ScramUsers: ...
+
+    @property
+    def delegation_tokens(self) -> Mapping[str, DelegationTokenRecord]:
+        """The tokens by id."""
 
     @property
     def access_rules(self) -> AccessRules: ...

@@ -103,6 +103,7 @@ class MetadataState:
         self.next_producer_id = 0
         self.client_quotas = ClientQuotas()
         self.scram_users = ScramUsers()
+        self.delegation_tokens: dict[str, DelegationTokenRecord] = {}
         self.access_rules = AccessRules()
         self.changes = TopicChanges()
         self._producer_ids: ProducerIdsRecord | None = None
@@ -122,7 +123,7 @@ class MetadataState:
             ClearElrRecord: self._clear_eligible_leaders,
             ClientQuotaRecord: lambda record, raw: self.client_quotas.replay(record),
             ConfigRecord: self._set_config,
-            DelegationTokenRecord: lambda record, raw: self._preserve(record, record.token_id, raw),
+            DelegationTokenRecord: lambda record, raw: self.delegation_tokens.update({record.token_id: record}),
             EndTransactionRecord: self._end_transaction,
             FeatureLevelRecord: self._set_feature_level,
             FenceBrokerRecord: lambda record, raw: self._fence(record.id, is_fenced=True),
@@ -133,7 +134,7 @@ class MetadataState:
             RegisterBrokerRecord: self._register_broker,
             RegisterControllerRecord: lambda record, raw: self._preserve(record, record.controller_id, raw),
             RemoveAccessControlEntryRecord: lambda record, raw: self.access_rules.replay_removal(record),
-            RemoveDelegationTokenRecord: lambda record, raw: self._drop(DelegationTokenRecord, record.token_id),
+            RemoveDelegationTokenRecord: self._remove_token,
             RemoveTopicRecord: self._remove_topic,
             RemoveUserScramCredentialRecord: lambda record, raw: self.scram_users.replay_removal(record),
             TopicRecord: self._add_topic,
@@ -387,6 +388,9 @@ class MetadataState:
     def _preserve(self, record: MetadataRecord, identity: object, raw: bytes) -> None:
         self._preserved.setdefault(type(record), {})[identity] = bytes(raw)
 
+    def _remove_token(self, record: RemoveDelegationTokenRecord, raw: bytes) -> None:
+        self.delegation_tokens.pop(record.token_id, None)
+
     def _drop(self, kind: type[MetadataRecord], identity: object) -> None:
         self._preserved.get(kind, {}).pop(identity, None)
 
@@ -422,7 +426,8 @@ class MetadataState:
             yield encode_record(self._producer_ids, version)
         for record in chain(self.access_rules, self.scram_users.records()):
             yield encode_record(record, version)
-        yield from self._preserved_records(DelegationTokenRecord)
+        for token in self.delegation_tokens.values():
+            yield encode_record(token, version)
         yield from self._preserved_records(ZkMigrationStateRecord)
 
     def _feature_records(self) -> Iterator[MetadataRecord]:

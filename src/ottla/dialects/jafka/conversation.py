@@ -123,6 +123,9 @@ class Conversation(ABC):
         if not self._is_over:
             self.channel.write(response)
 
+    def buffered_bytes(self) -> int:
+        return len(self.pending)
+
     def ended(self) -> bool:
         """Close on EOF: all requests have been handled, unless the client is not reading its responses."""
         return False

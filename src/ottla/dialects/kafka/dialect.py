@@ -50,8 +50,13 @@ class KafkaDialect:
             self.router.admission.attach(Throttling(self._broker))
 
     def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
-        reader = FrameReader(self._buffers, self._max_request_bytes)
-        return KafkaSession(self.router, RequestContext(self._broker, peer), channel, reader)
+        return KafkaSession(self.router, self.new_context(peer), channel, self.new_reader())
+
+    def new_context(self, peer: Peer) -> RequestContext:
+        return RequestContext(self._broker, peer)
+
+    def new_reader(self) -> FrameReader:
+        return FrameReader(self._buffers, self._max_request_bytes)
 
     def _import_in(self, seconds: float) -> None:
         self._broker.timers.call_at(self._broker.clock.monotonic() + seconds, self._import_next)

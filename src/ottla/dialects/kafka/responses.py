@@ -10,9 +10,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from ottla.acls import ANONYMOUS, CLUSTER_NAME, Operation, Resource
+from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.authorizer import Authorizer
@@ -29,6 +29,24 @@ ITEMS_PER_STEP: Final = 32
 """Response entries built between two yields: about a millisecond for the most expensive ones."""
 
 
+class Authenticator(Protocol):
+    """The SASL state of one connection."""
+
+    def is_authenticated(self) -> bool:
+        """Whether requests may be served: authentication has succeeded and the session has not expired."""
+
+    def uses_delegation_token(self) -> bool: ...
+
+    def receive(self, frame: memoryview, done: Callable[[], None]) -> None:
+        """Handle a frame while not authenticated. Writes the response and calls `done`, or closes the connection."""
+
+    def reauthenticate(self, mechanism: str, version: int) -> Message:
+        """Handle a SaslHandshake that follows a successful authentication. May raise `CloseConnection`."""
+
+    def close(self) -> None:
+        """Cancel pending work and timers."""
+
+
 class RequestContext:
     """The connection and the header of its current request.
 
@@ -38,7 +56,9 @@ class RequestContext:
     def __init__(self, broker: Broker, peer: Peer, *, api_version: int = -1) -> None:
         self.broker = broker
         self.peer = peer
-        self.principal = ANONYMOUS
+        self.principal = peer.principal
+        self.authenticator: Authenticator | None = None
+        """Set on SASL listeners."""
         self.authorizer: Authorizer | None = broker.authorizer
         self.last_denial: object = None
         """The request's last logged denial, so that the partitions of a topic cause one log line."""

@@ -22,7 +22,7 @@ from ottla.clock import Timer
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
-from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
+from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.session import Channel, Part
 from ottla.protocol.apis import ApiKey
@@ -78,6 +78,7 @@ class KafkaSession:
         "_extra_requests",
         "_fast_exchange",
         "_is_advancing",
+        "_is_authenticating",
         "_is_closed",
         "_is_exclusive",
         "_is_finishing",
@@ -111,6 +112,7 @@ class KafkaSession:
         self._mute: Timer | None = None  # ends the throttle time
         self._delay: Timer | None = None  # ends the delay of the last request's response
         self._is_exclusive = False  # the request in progress is not pipelined
+        self._is_authenticating = False  # the authenticator is working on a frame
         self._is_advancing = False
         self._is_finishing = False
         self._is_closed = False
@@ -124,6 +126,9 @@ class KafkaSession:
     def received(self, received_bytes: int) -> None:
         self._reader.buffer_updated(received_bytes)
         self._advance()
+
+    def buffered_bytes(self) -> int:
+        return self._reader.allocated_bytes
 
     def ended(self) -> bool:
         """Kafka clients never half-close, so end of input means that the client is gone."""
@@ -152,6 +157,8 @@ class KafkaSession:
                 timer.cancel()
         self._parked = None
         self._reader.close()
+        if self._context.authenticator is not None:
+            self._context.authenticator.close()
         self._admission.on_disconnect(self._context)
 
     # -- requests -------------------------------------------------------------------------------------------------
@@ -159,6 +166,7 @@ class KafkaSession:
     def _must_wait(self) -> bool:
         return (
             self._is_exclusive
+            or self._is_authenticating
             or self._is_yielding
             or self._is_finishing
             or self._is_closed
@@ -212,6 +220,9 @@ class KafkaSession:
     def _handle_next(self) -> int:
         """Handle the next frames, or begin to. Returns their cost; 0 if no complete frame is buffered."""
         frame, self._parked = self._parked, None
+        authenticator = self._context.authenticator
+        if authenticator is not None and not authenticator.is_authenticated():
+            return self._authenticate(authenticator, self._reader.next_frame() if frame is None else frame)
         if frame is None:
             run = self._try_fast_path()
             if run is not None:
@@ -223,6 +234,21 @@ class KafkaSession:
                 return 0
         self._handle_general(frame)
         return GENERAL_COST
+
+    def _authenticate(self, authenticator: Authenticator, frame: memoryview | None) -> int:
+        if frame is None:
+            return 0
+        if self._slots:
+            self._parked = memoryview(bytes(frame))
+        else:
+            self._flush()  # the authenticator writes to the channel itself
+            self._is_authenticating = True
+            authenticator.receive(frame, self._after_authentication_step)
+        return GENERAL_COST
+
+    def _after_authentication_step(self) -> None:
+        self._is_authenticating = False
+        self._advance()
 
     def _try_fast_path(self) -> AppendedRun | None:
         admission, context, reader = self._admission, self._context, self._reader

@@ -51,6 +51,7 @@ class LiteSession:
         self._dialect = dialect
         self._channel = channel
         self._received = bytearray()
+        self._decoded_bytes = 0  # of the incomplete request
         self._fetch: ValueFetch | None = None
         self._is_busy = self._is_feeding = self._is_over = False  # busy: a response is pending
         self._is_last = not dialect.keep_alive
@@ -89,6 +90,9 @@ class LiteSession:
             self._channel.pause_reading()  # also defers EOF until the next request is handled
         self._is_feeding = False
 
+    def buffered_bytes(self) -> int:
+        return len(self._received) + self._decoded_bytes
+
     def ended(self) -> bool:
         self._is_last = True
         return self._is_busy
@@ -106,9 +110,11 @@ class LiteSession:
             self._fetch.cancel()
 
     def _feed(self, piece: bytes) -> None:
+        self._decoded_bytes += len(piece)
         try:
             self._needed = self._reading.send(piece)
         except StopIteration as decoded:
+            self._decoded_bytes = 0
             self._is_busy = True
             self._expect_request()
             try:

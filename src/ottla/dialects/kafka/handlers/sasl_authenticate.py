@@ -1,4 +1,4 @@
-"""SaslAuthenticate v0 to v2: on a listener without authentication it comes at the wrong time."""
+"""SaslAuthenticate outside a login, which is always an error. `authentication` handles logins."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, S
 
 
 def handle(request: SaslAuthenticateRequest, context: RequestContext) -> SaslAuthenticateResponse:
-    message = f"The listener {context.listener_name} asks nobody to authenticate."
+    message = f"No SASL exchange is in progress on this connection to listener {context.listener_name}."
     return SaslAuthenticateResponse(error_code=IllegalSaslState.code, error_message=message)

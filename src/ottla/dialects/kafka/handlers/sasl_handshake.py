@@ -1,11 +1,14 @@
-"""SaslHandshake v0 and v1: listeners without authentication have nothing to shake hands about."""
+"""SaslHandshake outside a login, which can only start re-authentication. `authentication` handles logins."""
 
 from __future__ import annotations
 
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import IllegalSaslState
+from ottla.protocol.codec import Message
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 
 
-def handle(request: SaslHandshakeRequest, context: RequestContext) -> SaslHandshakeResponse:
+def handle(request: SaslHandshakeRequest, context: RequestContext) -> Message:
+    if context.authenticator is not None:
+        return context.authenticator.reauthenticate(request.mechanism, context.api_version)
     return SaslHandshakeResponse(error_code=IllegalSaslState.code)

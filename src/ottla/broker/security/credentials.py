@@ -1,0 +1,90 @@
+"""SCRAM credentials in the metadata log: look them up for logins, and create the first ones."""
+
+from __future__ import annotations
+
+import logging
+import re
+import secrets
+from base64 import b64decode, b64encode
+from typing import Final
+
+from ottla.broker.metadata.alter_scram_users import MAX_ITERATIONS, CredentialUpsertion, decide_alter_scram_users
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.records import MetadataRecord
+from ottla.broker.metadata.scram_users import ScramMechanism
+from ottla.broker.security.delegation_tokens import DelegationTokens
+from ottla.clock import Clock
+from ottla.config.values import ConfigError
+from ottla.security.sasl.exchange import Identity
+from ottla.security.sasl.scram import MIN_ITERATIONS, RANDOM_BYTES, ScramCredential, salt_password
+
+INITIAL_USERS: Final = "ottla.scram.initial.users"
+
+_FIELD: Final = r'\s*(name|password|salt|saltedpassword|iterations)=(?:"([^"]+)"|([^",\]]+))(?:,|(?=\])|$)'
+_ENTRY: Final = rf"(?P<mechanism>SCRAM-SHA-(?:256|512))=\[(?P<fields>(?:{_FIELD})+)\][\s,;]*"
+
+_log = logging.getLogger(__name__)
+
+
+class MetadataCredentials:
+    """The `CredentialStore` of a broker."""
+
+    def __init__(self, metadata: MetadataController, clock: Clock) -> None:
+        self._metadata = metadata
+        self._tokens = DelegationTokens(metadata, clock)
+
+    def user(self, mechanism: str, name: str) -> ScramCredential | None:
+        record = self._metadata.view.scram_users.of(name).get(_mechanism_id(mechanism))
+        if record is None:
+            return None
+        return ScramCredential(record.salt, record.iterations, record.stored_key, record.server_key)
+
+    def token(self, token_id: str) -> tuple[Identity, str] | None:
+        token = self._tokens.find_valid(token_id)
+        if token is None:
+            return None
+        # Kafka logs every token in as a User, whatever the type of its owner.
+        owner = Identity(f"User:{token.owner.partition(':')[2]}", token.expiration_timestamp, is_delegation_token=True)
+        return owner, b64encode(self._tokens.hmac(token)).decode()
+
+
+def create_initial_users(metadata: MetadataController, text: str) -> None:
+    """Store the users of `ottla.scram.initial.users`, unless any SCRAM user exists. Raises `ConfigError`.
+
+    `text` lists credentials in the syntax of `kafka-storage.sh format --add-scram`.
+    """
+    if any(metadata.view.scram_users):
+        return
+    if re.sub(_ENTRY, "", text):
+        raise ConfigError(f"{INITIAL_USERS}: expected entries such as SCRAM-SHA-512=[name=admin,password=secret]")
+    records: list[MetadataRecord] = []
+    for entry in re.finditer(_ENTRY, text):
+        fields = {key: quoted or bare for key, quoted, bare in re.findall(_FIELD, entry["fields"])}
+        added, errors = decide_alter_scram_users(metadata.view, [_upsertion(entry["mechanism"], fields)])
+        if error := errors[fields["name"]]:
+            raise ConfigError(f"{INITIAL_USERS}: {error}")
+        records += added
+    metadata.commit(Decision(records, None))
+    _log.info("created the initial SCRAM users: %s", ", ".join(metadata.view.scram_users))
+
+
+def _upsertion(mechanism: str, fields: dict[str, str]) -> CredentialUpsertion:
+    try:
+        iterations = int(fields.get("iterations", MIN_ITERATIONS))
+        if "password" in fields:
+            salt = b64decode(fields.get("salt", ""), validate=True) or secrets.token_bytes(RANDOM_BYTES)
+            # A count above the maximum is rejected by the decision; do not spend time on it first.
+            salted = salt_password(mechanism, fields["password"], salt, min(iterations, MAX_ITERATIONS))
+        else:
+            salt, salted = b64decode(fields["salt"], validate=True), b64decode(fields["saltedpassword"], validate=True)
+        return CredentialUpsertion(fields["name"], _mechanism_id(mechanism), iterations, salt, salted)
+    except (KeyError, ValueError):
+        raise ConfigError(
+            f"{INITIAL_USERS}: each entry needs a name, and a password or a base64 salt and saltedpassword; "
+            "iterations must be a positive integer"
+        ) from None
+
+
+def _mechanism_id(name: str) -> ScramMechanism:
+    return ScramMechanism[name.replace("-", "_")]

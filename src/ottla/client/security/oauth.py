@@ -1,0 +1,127 @@
+"""Sources of bearer tokens: an OAuth 2.0 token endpoint (KIP-768), a file, or unsigned development tokens."""
+
+from __future__ import annotations
+
+import json
+import time
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from functools import partial
+from http import HTTPStatus
+from http.client import HTTPException
+from typing import Final
+from urllib.error import HTTPError
+from urllib.parse import quote_plus, urlencode, urlsplit
+from urllib.request import Request, url2pathname, urlopen
+
+from ottla.config.files import read_text
+from ottla.config.values import ConfigError
+
+TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
+TIMEOUT_SECONDS: Final = 10.0
+MAX_RESPONSE_BYTES: Final = 1024 * 1024
+REFRESH_AT: Final = 0.75
+"""The fraction of a token's lifetime for which it is reused. Re-authentication comes later, so it gets a new token."""
+
+
+def token_source(properties: Mapping[str, str], jaas_options: Mapping[str, str]) -> Callable[[], str]:
+    """Return a blocking function that gives a current token. Raises `ConfigError`."""
+    url = properties.get(TOKEN_URL, "")
+    if url.startswith("file:"):
+        return partial(_file_token, url2pathname(urlsplit(url).path))
+    if url:
+        return _ClientCredentials(url, properties, jaas_options)
+    try:
+        claims, lifetime = _unsigned_claims(properties, jaas_options)
+    except ValueError:
+        raise ConfigError("sasl.mechanism: the lifetime or a number claim of the unsigned token is invalid") from None
+    if not claims:
+        raise ConfigError(f"{TOKEN_URL}: required for OAUTHBEARER, unless an unsigned development token is configured")
+    return partial(_unsigned_token, claims, lifetime)
+
+
+class _ClientCredentials:
+    """The client credentials grant (RFC 6749, section 4.4), with a cache."""
+
+    def __init__(self, url: str, properties: Mapping[str, str], options: Mapping[str, str]) -> None:
+        prefix = "sasl.oauthbearer.client.credentials.client"
+        client_id = properties.get(f"{prefix}.id") or options.get("clientId")
+        secret = properties.get(f"{prefix}.secret") or options.get("clientSecret")
+        scope = properties.get("sasl.oauthbearer.scope") or options.get("scope")
+        if not url.startswith(("https://", "http://")) or "@" in url.split("/")[2]:
+            raise ConfigError(f"{TOKEN_URL}: expected an https:, http: or file: URL without credentials")
+        if not (client_id and secret):
+            raise ConfigError(f"{TOKEN_URL}: requires {prefix}.id and {prefix}.secret")
+        if properties.get("sasl.oauthbearer.header.urlencode") == "true":
+            client_id, secret = quote_plus(client_id), quote_plus(secret)
+        self._url = url
+        self._authorization = "Basic " + b64encode(f"{client_id}:{secret}".encode()).decode()
+        self._body = urlencode({"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})).encode()
+        self._tls = None
+        if ca_path := properties.get("https.ca.location"):
+            options = {**options, "ssl.truststore.location": ca_path}
+        if any(name.startswith("ssl.") for name in options):
+            from ottla.security.tls.contexts import client_context
+
+            self._tls = client_context(options)
+        self._cached = "", 0.0
+
+    def __call__(self) -> str:
+        token, refresh_at = self._cached
+        now = time.time()  # tokens also age while the machine is suspended
+        if now >= refresh_at:
+            token, lifetime = self._request()
+            self._cached = token, now + lifetime * REFRESH_AT
+        return token
+
+    def _request(self) -> tuple[str, float]:
+        """Raises `OSError` if a retry may succeed, otherwise `ValueError`."""
+        request = Request(self._url, self._body, {"Accept": "application/json"})
+        request.add_unredirected_header("Authorization", self._authorization)
+        try:
+            with urlopen(request, timeout=TIMEOUT_SECONDS, context=self._tls) as response:
+                body = response.read(MAX_RESPONSE_BYTES)
+        except HTTPError as error:
+            error.close()
+            if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR or error.code == HTTPStatus.TOO_MANY_REQUESTS:
+                raise
+            raise ValueError(f"the token endpoint returned HTTP {error.code}; check the client id and secret") from None
+        except HTTPException as error:
+            raise OSError(f"invalid HTTP response ({type(error).__name__})") from None
+        try:
+            document = json.loads(body)
+            return document["access_token"].strip(), float(document.get("expires_in") or 0)
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise ValueError("the token endpoint's response has no access_token") from None
+
+
+def _file_token(path: str) -> str:
+    return read_text(TOKEN_URL, path).strip()
+
+
+def _unsigned_claims(properties: Mapping[str, str], options: Mapping[str, str]) -> tuple[dict[str, object], int]:
+    """Return the claims and the lifetime in seconds, from librdkafka's or Java's configuration."""
+    claims: dict[str, object] = {}
+    if properties.get("enable.sasl.oauthbearer.unsecure.jwt") == "true":
+        config = dict(item.partition("=")[::2] for item in properties.get("sasl.oauthbearer.config", "").split())
+        if "principal" in config:
+            claims[config.get("principalClaimName", "sub")] = config["principal"]
+        if "scope" in config:
+            claims[config.get("scopeClaimName", "scope")] = config["scope"].split(",")
+        return claims, int(config.get("lifeSeconds", 3600))
+    for option, value in options.items():
+        kind, _, name = option.partition("_")
+        if kind == "unsecuredLoginStringClaim":
+            claims[name] = value
+        elif kind == "unsecuredLoginNumberClaim":
+            claims[name] = float(value)
+        elif kind == "unsecuredLoginListClaim":
+            claims[name] = value[1:].split(value[0]) if value[1:] else []  # the first character is the delimiter
+    return claims, int(options.get("unsecuredLoginLifetimeSeconds", 3600))
+
+
+def _unsigned_token(claims: Mapping[str, object], lifetime_seconds: int) -> str:
+    import jwt
+
+    now = int(time.time())
+    return jwt.encode({**claims, "iat": now, "exp": now + lifetime_seconds}, "", algorithm="none")

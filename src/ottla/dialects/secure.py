@@ -1,0 +1,57 @@
+"""Add TLS and SASL to Kafka listeners. Imported only if a listener uses either."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from ottla.broker.broker import Broker
+from ottla.broker.security.credentials import MetadataCredentials
+from ottla.config.listeners import Listener
+from ottla.config.values import ConfigError
+from ottla.dialects.kafka.authentication import SaslDialect
+from ottla.dialects.kafka.dialect import KafkaDialect
+from ottla.dialects.session import Dialect
+from ottla.dialects.work_queue import WorkQueue
+from ottla.engine import Offload
+from ottla.security.sasl.server import load_mechanisms
+
+if TYPE_CHECKING:
+    from ottla.dialects.tls import TlsDialect
+
+
+class SecureListeners:
+    """The security layers of a broker's listeners. `sasl` and `tls` hold them by listener name."""
+
+    def __init__(self, broker: Broker, offload: Offload) -> None:
+        self._broker = broker
+        # Separate queues, so that a slow identity provider does not delay TLS handshakes.
+        self._sasl_workers = WorkQueue(offload)
+        self._tls_workers = WorkQueue(offload)
+        self.sasl: dict[str, SaslDialect] = {}
+        self.tls: dict[str, TlsDialect] = {}
+
+    async def secure(self, listener: Listener, kafka: Dialect) -> Dialect:
+        """Wrap `kafka` as the listener's security protocol requires. Raises `ConfigError`."""
+        assert isinstance(kafka, KafkaDialect)
+        try:
+            dialect: Dialect = await self._with_sasl(listener, kafka) if listener.uses_sasl else kafka
+            return self._with_tls(listener, dialect) if listener.uses_tls else dialect
+        except ConfigError as error:
+            raise ConfigError(f"listener {listener.name}: {error}") from None
+
+    async def _with_sasl(self, listener: Listener, kafka: KafkaDialect) -> SaslDialect:
+        broker = self._broker
+        store = MetadataCredentials(broker.metadata, broker.clock)
+        mechanisms = await asyncio.to_thread(load_mechanisms, broker.config, listener.name, store, broker.clock)
+        self.sasl[listener.name] = SaslDialect(kafka, mechanisms, self._sasl_workers)
+        return self.sasl[listener.name]
+
+    def _with_tls(self, listener: Listener, inner: Dialect) -> TlsDialect:
+        from ottla.dialects.tls import TlsDialect
+        from ottla.security.tls.server import ServerTls
+
+        tls = ServerTls(self._broker.config, listener)
+        self._broker.metadata.settings.watch(tls.configure)
+        self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
+        return self.tls[listener.name]

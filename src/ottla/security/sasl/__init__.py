@@ -1,0 +1,1 @@
+"""SASL mechanisms as state machines over bytes, and their configuration."""

@@ -1,0 +1,95 @@
+"""Fetch and cache an identity provider's signing keys (JWKS, RFC 7517)."""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+import time
+from http.client import HTTPException
+from ssl import SSLContext
+from typing import Any, Final
+from urllib.request import urlopen
+
+from ottla.clock import Clock
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.values import ConfigError
+
+JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
+FETCH_TIMEOUT_SECONDS: Final = 10.0
+WAIT_SECONDS: Final = 2.0
+"""How long after a refresh begins logins wait for it. Later ones use the cached keys."""
+MAX_DOCUMENT_BYTES: Final = 1024 * 1024
+
+Jwk = dict[str, Any]
+
+_log = logging.getLogger(__name__)
+
+
+class SigningKeys:
+    """A key set that is refreshed when it is stale or lacks a token's key. Thread-safe and blocking."""
+
+    def __init__(self, config: BrokerConfig, clock: Clock, tls: SSLContext | None) -> None:
+        """Fetch the keys. Raises `ConfigError`."""
+        self._url = config.text(JWKS_URL) or ""
+        if not self._url.lower().startswith(("https://", "http://", "file:")):
+            raise ConfigError(f"{JWKS_URL}: validating signed tokens requires an https:, http: or file: URL")
+        if "@" in self._url.partition("//")[2].partition("/")[0]:
+            raise ConfigError(f"{JWKS_URL}: credentials in the URL are not supported")
+        self._clock = clock
+        self._tls = tls
+        self._max_age = config.integer("sasl.oauthbearer.jwks.endpoint.refresh.ms") / 1000
+        self._min_backoff = config.integer("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms") / 1000
+        self._max_backoff = config.integer("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms") / 1000
+        self._backoff = self._min_backoff
+        self._lock = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._wait_until = 0.0
+        self._keys = self._fetch()
+        self._fetched_at = self._retry_at = clock.monotonic()
+        if not self._keys:
+            raise ConfigError(f"{JWKS_URL}: the key set contains no public signing key")
+
+    def find(self, key_id: str | None) -> list[Jwk]:
+        """Return the keys with this id, or all keys for a token that names none."""
+        if self._clock.monotonic() - self._fetched_at >= self._max_age or not self._matching(key_id):
+            self._await_refresh()
+        return self._matching(key_id)
+
+    def _matching(self, key_id: str | None) -> list[Jwk]:
+        return [key for key in self._keys if key_id is None or key.get("kid") == key_id]
+
+    def _await_refresh(self) -> None:
+        with self._lock:
+            if self._thread is None or (not self._thread.is_alive() and self._clock.monotonic() >= self._retry_at):
+                # A daemon thread, so that an unresponsive provider cannot delay shutdown.
+                self._thread = threading.Thread(target=self._refresh, name="ottla-jwks", daemon=True)
+                self._wait_until = time.monotonic() + WAIT_SECONDS
+                self._thread.start()
+            thread = self._thread
+        thread.join(max(0.0, self._wait_until - time.monotonic()))
+
+    def _refresh(self) -> None:
+        previous = self._keys
+        try:
+            self._keys = self._fetch()
+            self._fetched_at = self._clock.monotonic()
+        except ConfigError as error:
+            _log.warning("%s; keeping the cached keys", error)
+        # Back off while nothing changes, so that invented key ids cannot flood the provider.
+        self._backoff = min(2 * self._backoff, self._max_backoff) if self._keys == previous else self._min_backoff
+        self._retry_at = self._clock.monotonic() + self._backoff
+
+    def _fetch(self) -> list[Jwk]:
+        try:
+            with urlopen(self._url, timeout=FETCH_TIMEOUT_SECONDS, context=self._tls) as response:
+                if self._url.lower().startswith("https:") and not response.url.lower().startswith("https:"):
+                    raise OSError("redirected from HTTPS to an unencrypted URL")
+                document = response.read(MAX_DOCUMENT_BYTES)
+        except (OSError, HTTPException, ValueError) as error:
+            raise ConfigError(f"{JWKS_URL}: cannot fetch the key set: {error}") from None
+        try:
+            keys = json.loads(document)["keys"]
+            return [key for key in keys if key["kty"] in ("RSA", "EC", "OKP") and key.get("use", "sig") == "sig"]
+        except (ValueError, KeyError, TypeError, RecursionError):
+            raise ConfigError(f"{JWKS_URL}: the document is not a JSON Web Key Set of at most 1 MiB") from None

@@ -1,0 +1,91 @@
+"""Build a listener's SASL mechanisms from the broker configuration."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from ottla.clock import Clock
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.files import read_text
+from ottla.config.values import ConfigError
+from ottla.security.sasl import jaas
+from ottla.security.sasl.exchange import ServerExchange
+from ottla.security.sasl.oauthbearer import OAuthBearerServer, TokenValidator
+from ottla.security.sasl.plain import PlainServer
+from ottla.security.sasl.scram import HASHES, CredentialStore, ScramServer
+
+_log = logging.getLogger(__name__)
+
+
+class ServerMechanism(NamedTuple):
+    """An enabled mechanism. `max_session_ms` is `connections.max.reauth.ms`; 0 means unlimited."""
+
+    new_exchange: Callable[[], ServerExchange]
+    max_session_ms: int
+
+
+def load_mechanisms(
+    config: BrokerConfig, listener: str, store: CredentialStore, clock: Clock
+) -> dict[str, ServerMechanism]:
+    """Return a listener's mechanisms by name. May block to fetch a JWKS. Raises `ConfigError`."""
+    names = config.for_listener(listener).items("sasl.enabled.mechanisms")
+    for name in names:
+        jaas.check_mechanism("sasl.enabled.mechanisms", name)
+    mechanisms = {}
+    for name in sorted(names):
+        scoped = config.for_listener(listener, name)
+        factory = _exchange_factory(scoped, listener, name, store, clock)
+        mechanisms[name] = ServerMechanism(factory, scoped.integer("connections.max.reauth.ms"))
+    return mechanisms
+
+
+def _exchange_factory(
+    config: BrokerConfig, listener: str, mechanism: str, store: CredentialStore, clock: Clock
+) -> Callable[[], ServerExchange]:
+    setting = f"listener.name.{listener}.{mechanism}.sasl.jaas.config".lower()
+    options = _jaas_options(config, setting, listener, mechanism)
+    if mechanism in HASHES:
+        return lambda: ScramServer(mechanism, store)
+    if options is None:
+        raise ConfigError(f"{setting}: {mechanism} requires an entry for {jaas.LOGIN_MODULES[mechanism]}")
+    if mechanism == "PLAIN":
+        server = PlainServer({key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")})
+        return lambda: server
+    validator = _token_validator(config, listener, options, clock)
+    return lambda: OAuthBearerServer(validator)
+
+
+def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: str) -> Mapping[str, str] | None:
+    """Look in the mechanism's own setting, then in the JAAS file, then in a less specific `sasl.jaas.config`."""
+    modules: list[jaas.LoginModule] = []
+    if (path := config.text("ottla.jaas.file")) and setting not in config.raw:
+        setting = "ottla.jaas.file"
+        sections = jaas.parse_jaas_file(setting, read_text(setting, path))
+        modules = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer", []))
+    elif text := config.text("sasl.jaas.config"):
+        modules = [jaas.parse_jaas_config(setting, text)]
+    jaas.check_login_modules(setting, modules)
+    return next((module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[mechanism]), None)
+
+
+def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock) -> TokenValidator:
+    from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
+
+    handler = config.text("sasl.server.callback.handler.class") or ""
+    # Kafka accepts unsigned tokens whenever the handler is omitted. Here any validation setting rules them out.
+    expects_signatures = (
+        handler
+        or config.text("sasl.oauthbearer.jwks.endpoint.url")
+        or config.text("sasl.oauthbearer.expected.issuer")
+        or config.items("sasl.oauthbearer.expected.audience")
+    )
+    if expects_signatures and not handler.endswith("UnsecuredValidatorCallbackHandler"):
+        return SignedTokenValidator(config, options, clock)
+    _log.warning(
+        "listener %s accepts unsigned OAUTHBEARER tokens, so anyone can log in as any user; "
+        "set sasl.oauthbearer.jwks.endpoint.url outside development",
+        listener,
+    )
+    return UnsignedTokenValidator(options, clock)

@@ -1,0 +1,1 @@
+"""Key stores, TLS contexts and certificate principals."""

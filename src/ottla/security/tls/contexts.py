@@ -1,0 +1,93 @@
+"""Build `ssl.SSLContext` objects from Kafka's `ssl.*` properties."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ottla.config.values import ConfigError
+from ottla.security.tls.stores import install_trust_store, load_key_store
+
+VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+PREFERRED_TLS13_SUITE: Final = "TLS_AES_256_GCM_SHA384"
+
+
+def client_context(properties: Mapping[str, str]) -> ssl.SSLContext:
+    """Return a context that verifies the server's certificate and, by default, its host name.
+
+    Without a trust store it trusts the system's CAs. Raises `ConfigError`.
+    """
+    context = base_context(properties, is_server=False)
+    algorithm = properties.get("ssl.endpoint.identification.algorithm", "https").lower()
+    if algorithm not in ("https", "none", ""):
+        raise ConfigError(f"ssl.endpoint.identification.algorithm: {algorithm!r} is not https, none or empty")
+    context.check_hostname = algorithm == "https"
+    if not install_trust_store(context, properties):
+        context.load_default_certs()
+    if key_store := load_key_store(properties):
+        key_store.install(context)
+    return context
+
+
+def base_context(properties: Mapping[str, str], *, is_server: bool) -> ssl.SSLContext:
+    """Return a context with the configured protocol versions and cipher suites. Raises `ConfigError`."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Java, every trusted certificate is a trust anchor
+    enabled = _items(properties.get("ssl.enabled.protocols")) or list(VERSIONS)
+    versions = {VERSIONS[name] for name in enabled if name in VERSIONS}
+    if not versions:
+        raise ConfigError(f"ssl.enabled.protocols: {','.join(enabled)} includes neither TLSv1.2 nor TLSv1.3")
+    if suites := _items(properties.get("ssl.cipher.suites")):
+        versions &= _restrict_suites(context, suites)
+        if not versions:
+            raise ConfigError(f"ssl.cipher.suites: none of them is available with {','.join(enabled)}")
+    context.minimum_version, context.maximum_version = min(versions), max(versions)
+    return context
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the cause of a TLS failure without OpenSSL's error codes and source locations."""
+    return re.sub(r"^\[.*?\] | \(_ssl\.c:\d+\)$", "", str(error))
+
+
+def _items(text: str | None) -> list[str]:
+    return (text or "").replace(",", " ").split()
+
+
+def _restrict_suites(context: ssl.SSLContext, suites: Sequence[str]) -> set[ssl.TLSVersion]:
+    """Allow only `suites`, and return the protocol versions that they cover."""
+    versions = set()
+    tls13 = [name for name in suites if name.startswith(("TLS_AES_", "TLS_CHACHA20_"))]
+    if tls12 := [name for name in suites if name not in tls13]:
+        try:
+            context.set_ciphers(":".join((*map(_openssl_name, tls12), "!aNULL", "!eNULL")))
+        except (ssl.SSLError, ValueError):
+            raise ConfigError(f"ssl.cipher.suites: none of {','.join(tls12)} is available") from None
+        versions.add(ssl.TLSVersion.TLSv1_2)
+    if tls13:
+        if PREFERRED_TLS13_SUITE not in tls13:
+            raise ConfigError(f"ssl.cipher.suites: TLS 1.3 suites must include {PREFERRED_TLS13_SUITE}")
+
+        class CheckedConnection(ssl.SSLObject):
+            """Python cannot limit the TLS 1.3 suites on offer, so check the negotiated one."""
+
+            def do_handshake(self) -> None:
+                super().do_handshake()
+                cipher = self.cipher()
+                if cipher and self.version() == "TLSv1.3" and cipher[0] not in tls13:
+                    raise ssl.SSLError(ssl.SSL_ERROR_SSL, f"{cipher[0]} is not in ssl.cipher.suites")
+
+        context.sslobject_class = CheckedConnection
+        versions.add(ssl.TLSVersion.TLSv1_3)
+    return versions
+
+
+def _openssl_name(suite: str) -> str:
+    """Translate an IANA suite name, as Java uses. Other names are OpenSSL's already."""
+    if not suite.startswith("TLS_"):
+        return suite
+    name = re.sub(r"^TLS_(RSA_)?|WITH_|CBC_|(?<=POLY1305)_SHA256|(?<=AES)_", "", suite)
+    return name.replace("_", "-")

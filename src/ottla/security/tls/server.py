@@ -1,0 +1,132 @@
+"""A listener's TLS context, reloaded when its stores change."""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+import threading
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+from cryptography import x509
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.listeners import Listener
+from ottla.config.values import ConfigError
+from ottla.security.tls.contexts import base_context
+from ottla.security.tls.principals import MAPPING_RULES, PrincipalMapper, distinguished_name
+from ottla.security.tls.stores import KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, install_trust_store, load_key_store
+
+CLIENT_AUTH: Final = "ssl.client.auth"
+_VERIFY_MODES: Final = {"none": ssl.CERT_NONE, "requested": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
+
+_log = logging.getLogger(__name__)
+
+
+class ServerTls:
+    """The TLS configuration of one listener.
+
+    Attributes:
+        certificate: The certificate in use.
+        reload_failures: How many changes to the stores were rejected.
+    """
+
+    def __init__(self, config: BrokerConfig, listener: Listener) -> None:
+        """Load the stores. Raises `ConfigError`."""
+        self._listener = listener
+        self._properties = _tls_properties(config, listener)
+        self._mapper = PrincipalMapper(self._properties.get(MAPPING_RULES) or "")
+        self._lock = threading.Lock()
+        self._loaded = _fingerprint(self._properties)
+        self._context, self.certificate = _load(self._properties)
+        self.reload_failures = 0
+        try:
+            _check_validity(self.certificate)
+        except ConfigError as error:
+            _log.warning("clients will reject listener %s: %s", listener.name, error)
+        if CLIENT_AUTH not in self._properties and config.text(CLIENT_AUTH) != "none":
+            key = f"listener.name.{listener.name.lower()}.{CLIENT_AUTH}"
+            _log.warning("%s does not apply to SASL_SSL listeners; set %s to check certificates", CLIENT_AUTH, key)
+
+    def configure(self, config: BrokerConfig) -> None:
+        """Use dynamically changed stores from the next handshake on."""
+        self._properties = _tls_properties(config, self._listener)
+
+    def context(self) -> ssl.SSLContext:
+        """Return the context for a new connection, after reloading changed stores. Thread-safe and blocking."""
+        with self._lock:
+            properties = self._properties
+            fingerprint = _fingerprint(properties)
+            if fingerprint != self._loaded:
+                self._loaded = fingerprint
+                self._reload(properties)
+            return self._context
+
+    def principal(self, connection: ssl.SSLObject) -> str | None:
+        """Return the principal of the client's certificate, if that identifies it. Raises `ValueError`."""
+        certificate = connection.getpeercert(binary_form=True)
+        if certificate is None or self._listener.uses_sasl:
+            return None
+        return self._mapper.principal(distinguished_name(certificate))
+
+    def _reload(self, properties: Mapping[str, str]) -> None:
+        try:
+            context, certificate = _load(properties)
+            if certificate != self.certificate:
+                _check_validity(certificate)
+        except ConfigError as error:
+            self.reload_failures += 1
+            _log.error("listener %s keeps its previous certificates: %s", self._listener.name, error)
+        else:
+            self._context, self.certificate = context, certificate
+            _log.info("listener %s reloaded its certificates", self._listener.name)
+
+
+def check_stores(config: BrokerConfig, listener: Listener) -> None:
+    """Raise `ConfigError` unless the listener could switch to the stores in `config`."""
+    _, certificate = _load(_tls_properties(config, listener))
+    _check_validity(certificate)
+
+
+def _tls_properties(config: BrokerConfig, listener: Listener) -> dict[str, str]:
+    raw = config.for_listener(listener.name).raw
+    properties = {name: text.strip() for name, text in raw.items() if name.startswith("ssl.")}
+    if listener.uses_sasl and f"listener.name.{listener.name.lower()}.{CLIENT_AUTH}" not in raw:
+        properties.pop(CLIENT_AUTH, None)  # KIP-684
+    return properties
+
+
+def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, x509.Certificate]:
+    key_store = load_key_store(properties)
+    if key_store is None:
+        raise ConfigError(f"{KEYSTORE_LOCATION}: TLS requires a key store; `ottla security init` creates one for tests")
+    context = base_context(properties, is_server=True)
+    key_store.install(context)
+    # Resuming with a ticket would skip the check of a client certificate that has expired since.
+    context.options |= ssl.OP_NO_TICKET
+    context.num_tickets = 0
+    context.verify_mode = _VERIFY_MODES[properties.get(CLIENT_AUTH, "none")]
+    if context.verify_mode != ssl.CERT_NONE and not install_trust_store(context, properties):
+        _log.warning("%s is not set, so client certificates from any public CA are trusted", TRUSTSTORE_LOCATION)
+        context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
+    return context, key_store.chain[0]
+
+
+def _check_validity(certificate: x509.Certificate) -> None:
+    """Use real time, as clients do. A start date in the future is tolerated: the issuer's clock may be ahead."""
+    if certificate.not_valid_after_utc < datetime.now(UTC):
+        raise ConfigError(f"{KEYSTORE_LOCATION}: the certificate expired at {certificate.not_valid_after_utc}")
+
+
+def _fingerprint(properties: Mapping[str, str]) -> list[object]:
+    """Return a value that changes when a setting changes or a store is rewritten, replaced or relinked."""
+    fingerprint: list[object] = [properties]
+    for setting in (KEYSTORE_LOCATION, TRUSTSTORE_LOCATION):
+        try:
+            status = os.stat(properties.get(setting, ""))
+            fingerprint.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+        except (OSError, ValueError):
+            fingerprint.append(None)
+    return fingerprint

@@ -1,0 +1,57 @@
+"""Incomplete requests share one memory bound, and ordinary clients keep working at that bound."""
+
+import asyncio
+
+import pytest
+
+from ottla.testing.clock import ManualClock
+from tests.security.support import eventually
+from tests.support.wire import Peer, Room, on_broker
+
+MIB = 1 << 20
+SETTINGS = {
+    "listeners": "PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:0",
+    "queued.max.request.bytes": str(8 * MIB),
+    "socket.request.max.bytes": str(8 * MIB),
+    "message.max.bytes": str(8 * MIB),
+}
+
+
+def memory(room):
+    return room.running.server.listeners[0]._memory
+
+
+@pytest.mark.parametrize("listener", [0, 1], ids=["kafka", "jafka"])
+@on_broker(SETTINGS)
+async def test_stalled_requests_are_evicted_at_the_ceiling(room, listener, caplog):
+    await room.create("t")
+    peers = [await Peer.connect(f"127.0.0.1:{room.running.server.listeners[listener].port}") for _ in range(40)]
+    for peer in peers:
+        peer.write((MIB + 1).to_bytes(4, "big") + bytes(MIB))
+    await eventually(lambda: caplog.text.count("incomplete request") >= 16)
+    assert await room.append("t", bytes(MIB)) == 0
+    assert memory(room).used_bytes <= 24 * MIB
+    for peer in peers:
+        await peer.close()
+    await eventually(lambda: memory(room).used_bytes == 0)
+
+
+@on_broker(SETTINGS)
+async def test_large_requests_wait_for_memory_instead_of_failing(room):
+    await room.create("t")
+    producers = [Room(room.address, await room.connect()) for _ in range(5)]
+    offsets = await asyncio.gather(*(producer.append("t", bytes(7 * MIB)) for producer in producers))
+    assert sorted(offsets) == list(range(5))
+
+
+@on_broker(SETTINGS | {"queued.max.request.bytes": str(2 * MIB)}, clock=ManualClock)
+async def test_a_stalled_large_request_loses_its_place(room):
+    await room.create("t")
+    stalled = await room.connect()
+    stalled.write((3 * MIB + 1).to_bytes(4, "big") + bytes(3 * MIB))
+    await eventually(lambda: memory(room).used_bytes > 3 * MIB)
+    waiting = asyncio.create_task(room.append("t", bytes(5 * MIB), timestamps=[room.wall_ms()]))
+    await eventually(lambda: memory(room).used_bytes > 5 * MIB + 5)
+    room.running.advance(11)
+    assert await stalled.is_ended()
+    assert await waiting == 0

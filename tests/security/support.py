@@ -1,0 +1,85 @@
+"""Settings, certificates and logins shared by the security tests."""
+
+import asyncio
+import functools
+from contextlib import asynccontextmanager
+
+from ottla.client.connection import open_connection
+from ottla.client.properties import ClientProperties
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
+from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
+from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
+from ottla.security.sasl.jaas import format_jaas_config
+from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
+
+PASSWORD = "hunter2-secret"
+CA = create_authority()
+BROKER = issue_certificate(CA, "broker", LOCAL_HOSTS)
+TRUST = {"ssl.truststore.certificates": CA.certificate}
+TLS_CLIENT = {"security.protocol": "SSL", **TRUST}
+PLAIN_JAAS = "listener.name.sasl_plaintext.plain.sasl.jaas.config"
+SASL = {
+    "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
+    "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+    PLAIN_JAAS: format_jaas_config("PLAIN", {"user_alice": PASSWORD, "user_bob": PASSWORD}),
+    "ottla.scram.initial.users": ",".join(f"SCRAM-SHA-{bits}=[name=alice,password={PASSWORD}]" for bits in (256, 512)),
+    "connection.failed.authentication.delay.ms": "0",
+}
+
+
+def key_store(pair):
+    return {"ssl.keystore.key": pair.key, "ssl.keystore.certificate.chain": pair.certificate}
+
+
+TLS_LISTENER = {"listeners": "SSL://127.0.0.1:0", **TRUST}
+TLS = TLS_LISTENER | key_store(BROKER)
+
+
+def asynchronous(test):
+    @functools.wraps(test)
+    def run(*args, **kwargs):
+        asyncio.run(test(*args, **kwargs))
+
+    return run
+
+
+def login(mechanism="PLAIN", username="alice", password=PASSWORD, **options):
+    jaas = format_jaas_config(mechanism, {"username": username, "password": password, **options})
+    return {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism, "sasl.jaas.config": jaas}
+
+
+@asynccontextmanager
+async def connected(running, properties):
+    settings = (
+        ClientProperties(properties).cluster_settings().connection if isinstance(properties, dict) else properties
+    )
+    host, port = running.address.split(":")
+    connection = await open_connection(host, int(port), settings)
+    try:
+        yield connection
+    finally:
+        await connection.close()
+
+
+async def create_token(connection):
+    request = CreateDelegationTokenRequest()
+    return await connection.call(ApiKey.CREATE_DELEGATION_TOKEN, request, CreateDelegationTokenResponse)
+
+
+async def principal(running, properties):
+    """Connect and return the user name that the broker sees. CreateDelegationToken reports it even in a refusal."""
+    async with connected(running, properties) as connection:
+        return (await create_token(connection)).principal_name
+
+
+async def plain_login(peer, username="alice", password=PASSWORD, authorization_id=""):
+    assert (await peer.ask(SaslHandshakeRequest(mechanism="PLAIN"), 1)).error_code == 0
+    message = f"{authorization_id}\0{username}\0{password}".encode()
+    return await peer.ask(SaslAuthenticateRequest(auth_bytes=message), 2)
+
+
+async def eventually(condition):
+    async with asyncio.timeout(20):
+        while not condition():
+            await asyncio.sleep(0.002)

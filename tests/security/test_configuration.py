@@ -1,0 +1,119 @@
+"""Secured configurations: JAAS, config providers, refusals, and the development set-up."""
+
+import re
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from ottla.client.properties import ClientProperties
+from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties
+from ottla.config.properties import read_properties
+from ottla.errors import SaslAuthenticationFailed
+from ottla.security.development import create_setup
+from ottla.security.sasl.jaas import LOGIN_MODULES
+from ottla.server import StartError
+from ottla.testing.cluster import running_broker
+from tests.security.support import PASSWORD, PLAIN_JAAS, SASL, TLS, TLS_LISTENER, asynchronous, login, principal
+
+PLAIN = LOGIN_MODULES["PLAIN"]
+PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
+    f"config.providers.{name}.class": f"org.apache.kafka.common.config.provider.{name}ConfigProvider"
+    for name in ("File", "EnvVar", "Directory")
+}
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"listeners": SASL["listeners"]}, "GSSAPI (Kerberos"),
+        (SASL | {"listener.name.sasl_plaintext.sasl.enabled.mechanisms": "PLAIN,GSSAPI"}, "GSSAPI"),
+        (SASL | {"sasl.enabled.mechanisms": "OAUTHBEARER"}, "oauthbearer.sasl.jaas.config"),
+        (SASL | {PLAIN_JAAS: "com.example.Ldap required;"}, "com.example.Ldap"),
+        (SASL | {PLAIN_JAAS: f'{PLAIN} required user_a="{PASSWORD}"'}, "expected an option or ';'"),
+        (SASL | {PLAIN_JAAS: f'{PLAIN} required user_a="{PASSWORD};'}, "quoted string"),
+        (SASL | {"listener.name.sasl_plaintext.plain.sasl.server.callback.handler.class": "com.X"}, "com.X"),
+        (SASL | {"principal.builder.class": "com.X"}, "principal.builder.class"),
+        (SASL | {"ottla.scram.initial.users": f"alice:{PASSWORD}"}, "expected entries"),
+        (SASL | {"ottla.scram.initial.users": f"SCRAM-SHA-256=[password={PASSWORD}]"}, "needs a name"),
+        (TLS_LISTENER, "requires a key store"),
+        (TLS | {"ssl.keystore.type": "PKCS11"}, "PKCS11"),
+        (TLS | {"ssl.enabled.protocols": "TLSv1.1"}, "ssl.enabled.protocols"),
+        (TLS | {"ssl.principal.mapping.rules": "RULE:(/x/"}, "ssl.principal.mapping.rules"),
+        (TLS | {"ssl.client.auth": "required", "ssl.truststore.certificates": "x"}, "trust store is empty"),
+        ({"config.providers": "vault", "config.providers.vault.class": "com.Vault"}, "com.Vault"),
+        (PROVIDERS | {"ssl.key.password": "${EnvVar:OTTLA_UNSET}"}, "no value for"),
+    ],
+)
+@asynchronous
+async def test_what_cannot_be_enforced_fails_startup_by_name(settings, message):
+    with pytest.raises((ConfigError, StartError), match=re.escape(message)) as caught:
+        async with running_broker(settings):
+            pass
+    assert PASSWORD not in str(caught.value)
+
+
+def test_a_security_setting_that_applies_to_no_listener_is_reported():
+    assert BrokerConfig.from_properties(SASL).warnings == []
+    misspelled = "listener.name.SSL.ssl.client.auth"
+    assert misspelled in BrokerConfig.from_properties(TLS | {misspelled: "required"}).warnings[0]
+
+
+@asynchronous
+async def test_a_static_jaas_file_prefers_the_listeners_section(tmp_path):
+    (tmp_path / "jaas.conf").write_text(f"""
+        KafkaServer {{ {PLAIN} required user_bob="b"; }};  // other listeners
+        /* this one */ sasl_plaintext.KafkaServer {{ {PLAIN} Required
+            user_alice = "a//\\"b;"; }};
+        Client {{ org.apache.zookeeper.server.auth.DigestLoginModule required; }};
+    """)
+    settings = SASL | environment_properties(
+        {"KAFKA_OPTS": f"-Da=b -Djava.security.auth.login.config={tmp_path}/jaas.conf"}
+    )
+    del settings[PLAIN_JAAS]
+    async with running_broker(settings) as running:
+        assert await principal(running, login(password='a//"b;')) == "alice"
+        with pytest.raises(SaslAuthenticationFailed):
+            await principal(running, login("PLAIN", "bob", "b"))
+
+
+def test_config_providers_resolve_what_they_are_allowed_to(tmp_path, monkeypatch):
+    monkeypatch.setenv("PART", r"\1")
+    (tmp_path / "f").write_text("key=a")
+    settings = PROVIDERS | {
+        "ssl.key.password": f"${{File:{tmp_path}/f:key}} ${{EnvVar:PART}} ${{Directory:{tmp_path}:f}}"
+    }
+    assert BrokerConfig.from_properties(settings).text("ssl.key.password") == r"a \1 key=a"
+    assert ClientProperties(settings).get("ssl.key.password") == r"a \1 key=a"
+    for name, value in (("File.param.allowed.paths", f"{tmp_path}/other"), ("EnvVar.param.allowlist.pattern", "PAR")):
+        with pytest.raises(ConfigError):
+            BrokerConfig.from_properties(settings | {f"config.providers.{name}": value})
+
+
+@asynchronous
+async def test_the_development_files_match_each_other(tmp_path):
+    root = tmp_path / "my sécurité"
+    setup = create_setup(root, port=0)
+    assert [path.name for path in setup.files if path.stat().st_mode & 0o077] in (["ca.pem"], [])
+    with pytest.raises(FileExistsError):
+        create_setup(root)
+    async with running_broker(read_properties(root / "server.properties")) as running:
+        assert running.server.config.warnings == []
+        for name, index in (("client", 0), ("librdkafka", 0), ("client-mtls", 1)):
+            listener = SimpleNamespace(address=f"127.0.0.1:{running.server.listeners[index].port}")
+            properties = read_properties(root / f"{name}.properties") | {"bootstrap.servers": listener.address}
+            assert ClientProperties(properties).ignored == ()
+            assert await principal(listener, properties) == "admin"
+
+
+def test_a_plaintext_broker_and_client_import_no_security_code():
+    program = """if True:
+        import sys
+        from ottla.client.sync import Admin
+        from ottla.testing.cluster import broker_in_thread
+        with broker_in_thread() as running, Admin(running.address) as admin:
+            admin.list_topics()
+        print(sorted({"cryptography", "jwt", "ottla.security"} & sys.modules.keys()))
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"

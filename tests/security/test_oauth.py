@@ -1,0 +1,174 @@
+"""OAUTHBEARER against a local identity provider."""
+
+import json
+import threading
+from base64 import b64encode
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+
+from ottla.client import ConnectionSettings
+from ottla.client.errors import ConnectionLost
+from ottla.client.properties import ClientProperties
+from ottla.client.security import SaslOAuthBearer
+from ottla.errors import SaslAuthenticationFailed
+from ottla.security.sasl.jaas import format_jaas_config
+from ottla.server import StartError
+from ottla.testing.clock import ManualClock
+from ottla.testing.cluster import running_broker
+from tests.security.support import SASL, asynchronous, connected, create_token, login, principal
+
+KEYS = {"RS256": rsa.generate_private_key(65537, 2048), "ES256": ec.generate_private_key(ec.SECP256R1())}
+UNSIGNED = SASL | {
+    "sasl.enabled.mechanisms": "OAUTHBEARER",
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config("OAUTHBEARER", {}),
+}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        keys = [
+            jwt.get_algorithm_by_name(name).to_jwk(KEYS[name].public_key(), as_dict=True) | {"kid": name}
+            for name in self.server.published
+        ]
+        self.reply(self.server.status, {"keys": keys})
+
+    def do_POST(self):
+        form = self.rfile.read(int(self.headers["Content-Length"]))
+        is_known = self.headers["Authorization"] == "Basic " + b64encode(b"app:secret").decode()
+        status = self.server.status if is_known and form == b"grant_type=client_credentials" else 401
+        self.reply(status, {"access_token": self.server.token(sub="app"), "expires_in": 600})
+
+    def reply(self, status, document):
+        self.server.requests.append(self.command)
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(document).encode())
+
+    def log_message(self, *arguments):
+        pass
+
+
+class Provider(HTTPServer):
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.clock, self.published, self.requests, self.status = ManualClock(), ["RS256"], [], 200
+        self.url = f"http://127.0.0.1:{self.server_port}/"
+
+    def token(self, algorithm="RS256", key=None, kid=None, **claims):
+        claims = {"sub": "alice", "iss": "idp", "aud": "kafka", "exp": self.clock.wall_ms() // 1000 + 600} | claims
+        claims = {name: value for name, value in claims.items() if value is not None}
+        return jwt.encode(claims, key or KEYS.get(algorithm), algorithm, headers={"kid": kid or algorithm})
+
+    def broker(self, changes=None):
+        settings = {
+            "sasl.oauthbearer.jwks.endpoint.url": self.url,
+            "sasl.oauthbearer.expected.issuer": "idp",
+            "sasl.oauthbearer.expected.audience": "other,kafka",
+        }
+        return running_broker(UNSIGNED | settings | (changes or {}), clock=self.clock)
+
+
+@pytest.fixture
+def provider(monkeypatch):
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    with Provider() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def bearing(token):
+    async def current():
+        return token
+
+    return ConnectionSettings(authenticate=SaslOAuthBearer(current, {"logicalCluster": "x"}))
+
+
+async def is_accepted(running, token):
+    try:
+        return await principal(running, bearing(token)) == "alice"
+    except SaslAuthenticationFailed as error:
+        assert "invalid_token" in str(error)
+        return False
+
+
+@asynchronous
+async def test_signature_issuer_audience_and_times_are_checked(provider):
+    now, token = provider.clock.wall_ms() // 1000, provider.token
+    provider.published = list(KEYS)
+    async with provider.broker() as running:
+        for good in (token(), token("ES256"), token(aud=["x", "kafka"]), token(exp=now - 5), token(nbf=now + 5)):
+            assert await is_accepted(running, good)
+        for bad in (
+            *(token(**{claim: None}) for claim in ("sub", "iss", "aud", "exp")),
+            *(token(exp=value) for value in (now - 31, "never", float("inf"), float("nan"))),
+            token(iss="id"),
+            token(aud="kafka2"),
+            token(nbf=now + 60),
+            token("none", kid="RS256"),
+            token("HS256", "k" * 32, kid="RS256"),
+            token("ES256", kid="RS256"),
+            token("ES256", ec.generate_private_key(ec.SECP256R1())),
+        ):
+            assert not await is_accepted(running, bad), bad
+
+
+@asynchronous
+async def test_a_session_ends_with_its_token(provider):
+    async with provider.broker() as running, connected(running, bearing(provider.token())) as connection:
+        running.advance(601)
+        with pytest.raises(ConnectionLost):
+            await create_token(connection)
+
+
+@asynchronous
+async def test_key_rotation_and_provider_outage(provider):
+    async with provider.broker() as running:
+        provider.published = list(KEYS)
+        assert await is_accepted(running, provider.token("ES256"))
+        for number in range(5):
+            assert not await is_accepted(running, provider.token(kid=f"invented{number}"))
+        assert provider.requests == ["GET", "GET"]
+        provider.published, provider.status = ["ES256"], 503
+        running.advance(3601)
+        assert await is_accepted(running, provider.token())
+        provider.status = 200
+        running.advance(11)
+        assert not await is_accepted(running, provider.token())
+
+
+@pytest.mark.parametrize("name", ["expected.issuer", "expected.audience", "jwks.endpoint.url"])
+@asynchronous
+async def test_incomplete_validation_settings_fail_startup(provider, name):
+    with pytest.raises(StartError, match=name):
+        async with provider.broker({f"sasl.oauthbearer.{name}": ""}):
+            pass
+
+
+@asynchronous
+async def test_the_client_gets_tokens_from_an_endpoint_or_a_file(provider, tmp_path):
+    url = "sasl.oauthbearer.token.endpoint.url"
+    java = login("OAUTHBEARER", clientId="app", clientSecret="secret") | {url: provider.url}
+    async with provider.broker() as running:
+        settings = ClientProperties(java).cluster_settings().connection
+        assert await principal(running, settings) == await principal(running, settings) == "app"
+        assert provider.requests.count("POST") == 1
+        with pytest.raises(SaslAuthenticationFailed, match="HTTP 401"):
+            await principal(running, java | {"sasl.oauthbearer.client.secret": "wrong"})
+        provider.status = 503
+        with pytest.raises(ConnectionLost, match="503"):
+            await principal(running, java)
+        (tmp_path / "a token").write_text(provider.token() + "\n")
+        assert await principal(running, java | {url: (tmp_path / "a token").as_uri()}) == "alice"
+
+
+@asynchronous
+async def test_unsigned_tokens_work_with_a_warning(caplog):
+    librdkafka = {"enable.sasl.oauthbearer.unsecure.jwt": True, "sasl.oauthbearer.config": "principal=bob"}
+    async with running_broker(UNSIGNED) as running:
+        assert await principal(running, login("OAUTHBEARER", unsecuredLoginStringClaim_sub="ann")) == "ann"
+        assert await principal(running, login("OAUTHBEARER") | librdkafka) == "bob"
+    assert "anyone can log in as any user" in caplog.text
