@@ -7,7 +7,6 @@ fastest. `ottla --version` reports which build is installed. Package metadata is
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -154,20 +153,6 @@ def optimization_level() -> str:
     return level
 
 
-def unoptimized_import_flags(source: Path) -> list[str]:
-    """Return compiler flags that leave the module bodies in a generated C file unoptimized.
-
-    They run once, at import, but are a third of the code and its largest functions, which are the slowest to optimize.
-    """
-    bodies = re.findall(rb"^(char CPyDef_\w+__top_level__\(void\)) \{", source.read_bytes(), re.MULTILINE)
-    if not bodies:
-        return []
-    header = source.with_suffix(".imports.h")
-    # GCC knows the first attribute and Clang the second.
-    header.write_bytes(b"".join(b'__attribute__((optimize("O0"), optnone)) %s;\n' % body for body in bodies))
-    return ["-include", str(header)]
-
-
 def extensions() -> list[Extension]:
     """Generate C and return the extensions to compile; none for the pure build."""
     if not BUILDING_COMMANDS.intersection(sys.argv):
@@ -189,8 +174,7 @@ def extensions() -> list[Extension]:
     )
     for module in modules:
         module.include_dirs = [path.replace(include_dir(), str(RUNTIME)) for path in module.include_dirs]
-        import_flags = unoptimized_import_flags(Path(module.sources[0]))
-        module.extra_compile_args = [*module.extra_compile_args, *C_FLAGS, *import_flags]
+        module.extra_compile_args = [*module.extra_compile_args, *C_FLAGS]
     # Largest first, so that all cores stay busy until the end.
     return sorted(modules, key=lambda module: -os.path.getsize(module.sources[0]))
 

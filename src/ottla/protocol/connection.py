@@ -45,8 +45,6 @@ RESTING_BYTES: Final = 8 * 1024 * 1024
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """Kafka's default of socket.request.max.bytes."""
-MAX_UNAUTHENTICATED_FRAME_BYTES: Final = 512 * 1024
-"""Kafka's default of sasl.server.max.receive.size: the limit before authentication."""
 MIN_REQUEST_BYTES: Final = 8
 """Api key, version and correlation id: no request is shorter."""
 MIN_RESPONSE_BYTES: Final = 4
