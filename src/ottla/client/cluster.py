@@ -19,10 +19,13 @@ from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
 from ottla.errors import (
+    IllegalSaslState,
     KafkaError,
     LeaderNotAvailable,
     RebootstrapRequired,
+    SaslAuthenticationFailed,
     UnknownTopicOrPartition,
+    UnsupportedSaslMechanism,
     error_for_code,
 )
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
@@ -242,17 +245,20 @@ class Cluster:
         self._names.clear()
 
     async def _connect_to_bootstrap(self, failures: dict[str, str]) -> Connection:
-        """Connect to the first reachable bootstrap address."""
+        """Connect to the first reachable bootstrap address. A refused login is raised as it is, not retried."""
+        refusal: KafkaError | None = None
         for host, port in self._bootstrap:
             try:
                 self._bootstrap_connection = await self._dialer.connect(host, port)
             except ConnectionLost as error:
                 failures[error.address] = error.reason
+            except (SaslAuthenticationFailed, UnsupportedSaslMechanism, IllegalSaslState) as error:
+                refusal = error
             except KafkaError as error:
                 failures[format_address(host, port)] = str(error)
             else:
                 return self._bootstrap_connection
-        raise ClusterUnreachable(failures)
+        raise refusal or ClusterUnreachable(failures)
 
     async def call(self, api_key: ApiKey, request: Message, response_type: type[M], node_id: int | None = None) -> M:
         """Send a request to a broker (any if `node_id` is None), retrying on connection failures.

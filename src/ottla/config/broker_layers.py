@@ -14,3 +14,7 @@ class BrokerLayers(NamedTuple):
     broker: BrokerConfig
     for_this_broker: Mapping[str, str]
     for_all_brokers: Mapping[str, str]
+
+    def __repr__(self) -> str:
+        """Show names only, because values may be passwords."""
+        return f"BrokerLayers({list(self.for_this_broker)}, {list(self.for_all_brokers)})"

@@ -33,6 +33,9 @@ UNBOUNDED: Final = 1 << 16
 OWN: Final = object()
 """Marks a default (an empty list or a default struct) that is created per instance."""
 
+_SECRET_FIELDS: Final = frozenset({"auth_bytes", "hmac", "salted_password", "server_key", "stored_key"})
+"""Fields whose values `repr` omits."""
+
 
 class Span(Protocol):
     """Bytes held elsewhere, such as in a file; the codec needs only their size."""
@@ -355,7 +358,10 @@ class Struct(metaclass=StructType):
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
-        shown = [f"{field.name}={getattr(self, field.name)!r}" for field in type(self).SCHEMA.fields]
+        shown = [
+            f"{field.name}=<hidden>" if field.name in _SECRET_FIELDS else f"{field.name}={getattr(self, field.name)!r}"
+            for field in type(self).SCHEMA.fields
+        ]
         if self.unknown_tags:
             shown.append(f"unknown_tags={self.unknown_tags!r}")
         return f"{type(self).__name__}({', '.join(shown)})"

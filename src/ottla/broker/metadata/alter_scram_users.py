@@ -6,10 +6,8 @@ appear once in a request, and succeeds or fails independently.
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.broker.metadata.decision import Decision
@@ -32,7 +30,6 @@ from ottla.errors import (
 
 MIN_ITERATIONS: Final = 4096
 MAX_ITERATIONS: Final = 16384
-_HASHES: Final = {ScramMechanism.SCRAM_SHA_256: hashlib.sha256, ScramMechanism.SCRAM_SHA_512: hashlib.sha512}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +48,7 @@ class CredentialUpsertion:
     mechanism: int
     iterations: int
     salt: bytes
-    salted_password: bytes
+    salted_password: bytes = field(repr=False)
 
 
 CredentialAlteration = CredentialDeletion | CredentialUpsertion
@@ -97,13 +94,15 @@ def _credential(requested: CredentialUpsertion) -> UserScramCredentialRecord:
         raise UnacceptableCredential(f"There may be at most {MAX_ITERATIONS} iterations.")
     if not requested.salted_password:  # Kafka returns UNKNOWN_SERVER_ERROR
         raise UnacceptableCredential("The salted password is empty.")
-    digest = _HASHES[ScramMechanism(requested.mechanism)]
-    client_key = hmac.digest(requested.salted_password, b"Client Key", digest)
+    from ottla.security.sasl.scram import derive_credential
+
+    mechanism = ScramMechanism(requested.mechanism).name.replace("_", "-")
+    credential = derive_credential(mechanism, requested.salted_password, requested.salt, requested.iterations)
     return UserScramCredentialRecord(
         name=requested.name,
         mechanism=requested.mechanism,
         salt=requested.salt,
-        stored_key=digest(client_key).digest(),
-        server_key=hmac.digest(requested.salted_password, b"Server Key", digest),
+        stored_key=credential.stored_key,
+        server_key=credential.server_key,
         iterations=requested.iterations,
     )

@@ -268,7 +268,10 @@ class SaslAuthenticator:
         parts = self._encode(response)
         self._report(reason)
         self.close()
-        self._set_timer(self._context.broker.config.integer("connection.failed.authentication.delay.ms"), disconnect)
+        if delay_ms := self._context.broker.config.integer("connection.failed.authentication.delay.ms"):
+            self._set_timer(delay_ms, disconnect)
+        else:
+            disconnect()
 
     def _report(self, reason: str) -> None:
         self._dialect.failures += 1

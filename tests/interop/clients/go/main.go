@@ -5,6 +5,7 @@
 //	franz ADDRESS consume TOPIC COUNT OFFSET       (OFFSET -1: from the end on)
 //	franz ADDRESS admin TOPIC                      (what an administrator does, told as one line of JSON)
 //	franz ADDRESS member TOPIC GROUP               (a member of a group, until SIGTERM)
+//	franz ADDRESS secure TOPIC < login.json        (a round trip over TLS)
 package main
 
 import (
@@ -58,6 +59,8 @@ func run(ctx context.Context, address, verb, topic string, rest []string) error 
 		count, _ := strconv.Atoi(rest[0])
 		offset, _ := strconv.ParseInt(rest[1], 10, 64)
 		return consume(ctx, address, topic, count, offset)
+	case "secure":
+		return secureRoundTrip(ctx, address, topic)
 	case "admin":
 		return administer(ctx, address, topic)
 	}
