@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import socket
 import struct
 import sys
 from typing import Final
@@ -26,6 +27,7 @@ HAS_KERNEL_AIO: Final = _IS_LINUX
 WINDOWS_MESSAGE: Final = "the broker and the file tools do not run on Windows; use WSL (wsl --install) or a container"
 
 _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENOTTY})
+_NON_BLOCKING_STREAM: Final[int] = socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0)
 _RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
 
 _FLOCK: Final = struct.Struct("@hhqqi0q")
@@ -118,6 +120,22 @@ def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:
         except OSError as error:  # other errors mean that the file system cannot tell
             return not isinstance(error, BlockingIOError)
     return True
+
+
+def send_header(socket_descriptor: int, data: bytes) -> int:
+    """Send bytes to a non-blocking socket, to leave in one packet with the next write, which must follow at once.
+
+    Returns the number of bytes sent. The caller writes the rest normally, which also reports any error.
+    """
+    if not _IS_LINUX:
+        return 0
+    borrowed = socket.SocketType(socket.AF_UNSPEC, _NON_BLOCKING_STREAM, 0, socket_descriptor)
+    try:
+        return borrowed.send(data, socket.MSG_MORE)
+    except OSError:
+        return 0
+    finally:
+        borrowed.detach()
 
 
 def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes: int) -> int:

@@ -131,8 +131,6 @@ class Broker:
         self._state = state
         self._is_closed = False
         self._fetch_max_bytes = self.config.fetch_max_bytes
-        self.acknowledges_at_once = not self.config.flushes_before_ack
-        """True if acks=all does not wait for a flush (ottla.flush.policy=os)."""
         self._topics: dict[str, Topic] = {}
         self._topics_by_id: dict[TopicId, Topic] = {}
         self._purgatory: Purgatory[FetchPlan] = Purgatory(timers)

@@ -130,6 +130,7 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
     except StartError as error:
         return _fail(str(error), EXIT_FAILED)
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
+    gc.set_threshold(20_000)  # at the default, one request for many partitions triggers several futile collections
     gc.enable()
     if is_read_only:
         _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": ",".join(config.log_dirs)})

@@ -24,7 +24,7 @@ from ottla.clock import Clock
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
-from ottla.system import send_file
+from ottla.system import send_file, send_header
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
@@ -199,6 +199,9 @@ class Stream(asyncio.BufferedProtocol):
         if self._is_lost or self._is_closing:
             _release(parts)
             return
+        if all(isinstance(part, bytes) for part in parts):
+            self.write(b"".join(cast("Sequence[bytes]", parts)))
+            return
         self._queue.extend(parts)
         if not (self._is_paused or self._is_warming):
             self._send()
@@ -280,7 +283,7 @@ class Stream(asyncio.BufferedProtocol):
                 queue.popleft()
                 continue
             if gathered:
-                self._write(gathered)
+                self._write_header(b"".join(gathered))
                 gathered = []
                 continue  # the write may have filled the socket
             if not self._send_file(part):
@@ -293,6 +296,16 @@ class Stream(asyncio.BufferedProtocol):
             self._transmit(gathered[0])
         elif gathered:
             self._transmit(b"".join(gathered))
+
+    def _write_header(self, data: bytes) -> None:
+        """Write the bytes before a file span. As a packet of their own, they would wake the client a second time."""
+        transport = self._transport
+        assert transport is not None
+        if self._encryption is None and not transport.is_closing() and not transport.get_write_buffer_size():
+            sent = send_header(self._socket_fd, data)
+            data = data[sent:]
+        if data:
+            self._transmit(data)
 
     def _transmit(self, data: bytes | memoryview) -> None:
         assert self._transport is not None

@@ -177,7 +177,7 @@ class FrameReader:
         left = self._end - at
         if left < 4:
             return b""
-        front = bytes(self._source[at : at + min(left, FRONT_BYTES)])
+        front = self._source[at : at + min(left, FRONT_BYTES)].tobytes()
         size = i64(read_i32_be(front, 0))
         if size + 4 > left or not self.minimum_bytes <= size <= self.limit_bytes:
             return b""

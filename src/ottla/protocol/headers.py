@@ -47,7 +47,7 @@ def decode_request_header(frame: memoryview) -> tuple[RequestHeader, int]:
 
     A null client id becomes empty, as in Kafka. Raises `DecodeError` for an unknown API key or a truncated header.
     """
-    head = bytes(frame[:USUAL_BYTES])
+    head = (frame if len(frame) <= USUAL_BYTES else frame[:USUAL_BYTES]).tobytes()
     if len(head) < LEAST_BYTES:
         raise DecodeError("the request ends within its header")
     api_key = int(read_i16_be(head, 0))

@@ -89,7 +89,7 @@ class Reader:
             self.data = b""
             self.move_window()
         else:
-            self.data = bytes(buffer)
+            self.data = buffer.tobytes() if isinstance(buffer, memoryview) else bytes(buffer)
 
     def move_window(self) -> None:
         """Advance the window. `position` and `end` are relative to its `origin`."""

@@ -26,7 +26,7 @@ Headers = tuple[tuple[str, bytes | None], ...]
 MIN_TIMESTAMP: Final = -(1 << 63)
 MAX_TIMESTAMP: Final = (1 << 63) - 1
 
-_SAFE_DELTA: Final = 1 << 62
+_SAFE_DELTA: Final = 1 << 61  # mypyc would box a larger constant and unbox it for every record
 
 
 @final

@@ -196,7 +196,7 @@ def validate_produced(
 
 def _copy_out(view: memoryview, rules: ProduceRules) -> bytes:
     """Copy the batch to `bytes`, which is faster to index; only the header if the batch is oversized."""
-    return bytes(view) if len(view) <= rules.max_message_bytes else bytes(view[:HEADER_BYTES])
+    return view.tobytes() if len(view) <= rules.max_message_bytes else bytes(view[:HEADER_BYTES])
 
 
 def _check_size(size: i64, rules: ProduceRules) -> None:

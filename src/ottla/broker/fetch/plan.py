@@ -114,11 +114,12 @@ class ChangeTracker:
 
     def begin(self, plan: FetchPlan) -> None:
         """Register a request. If it reads under other rules than the previous one, every entry is read again."""
-        scope: object = (plan.isolation, plan.is_follower, plan.deny_version)
-        if self._scope is not None and scope != self._scope:
-            for entry in self.entries:
-                self.mark_changed(entry)
-        self._scope = scope
+        if plan.has_session:
+            scope: object = (plan.isolation, plan.is_follower, plan.deny_version)
+            if self._scope is not None and scope != self._scope:
+                for entry in self.entries:
+                    self.mark_changed(entry)
+            self._scope = scope
         self.plans.append(plan)
         self.latest = plan
 

@@ -23,7 +23,7 @@ from ottla.broker.runtime.purgatory import Purgatory, Waiting
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Clock
 from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, UnknownLeaderEpoch
-from ottla.model import NO_LEADER_EPOCH
+from ottla.model import NO_LEADER_EPOCH, IsolationLevel
 
 READS_PER_STEP: Final = 32
 IDLE_PER_READ: Final = 64
@@ -71,6 +71,22 @@ class _Pass:
 
 
 @final
+class _Watch:
+    """The entries that wait for a partition's next change, and a caught-up read that stays valid until then."""
+
+    __slots__ = ("entries", "idle_isolation", "idle_offset", "idle_read")
+
+    def __init__(self) -> None:
+        self.entries: dict[FetchEntry, ChangeTracker] = {}
+        self.idle_read: PartitionRead | None = None
+        self.idle_offset = 0
+        self.idle_isolation: IsolationLevel | None = None
+
+    def find_idle_read(self, offset: int, isolation: IsolationLevel) -> PartitionRead | None:
+        return self.idle_read if offset == self.idle_offset and isolation is self.idle_isolation else None
+
+
+@final
 class DelayedFetch:
     """A plan in the purgatory. It remembers each partition's available bytes, so a wake reads only what changed."""
 
@@ -110,7 +126,7 @@ class DelayedFetch:
 class FetchReader:
     """Reads plans, and delays those that find too little data."""
 
-    __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory", "_watchers")
+    __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory", "_watches")
 
     def __init__(
         self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[FetchPlan], clock: Clock
@@ -120,7 +136,7 @@ class FetchReader:
         self._purgatory = purgatory
         self._clock = clock
         # A watch fires once and is renewed by the next read, so an abandoned session adds nothing to later appends.
-        self._watchers: dict[Partition, dict[FetchEntry, ChangeTracker]] = {}
+        self._watches: dict[Partition, _Watch] = {}
 
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
         """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
@@ -216,6 +232,10 @@ class FetchReader:
                     read = PartitionRead(partition.offsets())
                     read.diverging_epoch = diverging
                     return read
+            watch = self._watches.get(partition)
+            idle = None if watch is None else watch.find_idle_read(entry.fetch_offset, plan.isolation)
+            if idle is not None:
+                return idle
             return partition.read(entry.fetch_offset, max_bytes, plan.isolation, at_least_one_batch=at_least_one_batch)
         except KafkaError as error:
             read = PartitionRead(NO_OFFSETS, error.with_traceback(None))
@@ -229,29 +249,31 @@ class FetchReader:
         partition, tracker = read.source, plan.tracker
         if partition is None or entry.is_forgotten:
             return
+        watch = self._watches.get(partition)
+        if watch is None:
+            watch = self._watches[partition] = _Watch()
         if entry.watchers is None:
-            watchers = self._watchers.get(partition)
-            if watchers is None:
-                watchers = self._watchers[partition] = {}
-            watchers[entry] = tracker
-            entry.watchers = watchers
-        if read.is_caught_up and tracker.latest is plan:
-            entry.idle_read = read
+            watch.entries[entry] = tracker
+            entry.watchers = watch.entries
+        if read.is_caught_up:
+            watch.idle_read, watch.idle_offset, watch.idle_isolation = read, entry.fetch_offset, plan.isolation
+            if tracker.latest is plan:
+                entry.idle_read = read
         if read.pending is not entry.pending:
             entry.pending = read.pending
             if read.pending is not None:
                 read.pending.on_done(partial(self.notify, [partition]))
 
     def is_watched(self, partition: Partition) -> bool:
-        return partition in self._watchers
+        return partition in self._watches
 
     def notify(self, partitions: list[Partition]) -> None:
         """Report that reading these partitions may give a new result, and complete the fetches that are now due."""
         plans: list[FetchPlan] = []
         for partition in partitions:
-            watchers = self._watchers.pop(partition, None)
-            if watchers is not None:
-                for entry, tracker in watchers.items():
+            watch = self._watches.pop(partition, None)
+            if watch is not None:
+                for entry, tracker in watch.entries.items():
                     entry.watchers = None
                     tracker.mark_changed(entry)
                     plans += tracker.plans

@@ -11,7 +11,6 @@ import asyncio
 import errno
 import os
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -89,9 +88,11 @@ class AsyncFsync:
         self._context = None
 
     def _drain_completions(self) -> None:
-        with suppress(BlockingIOError):
+        try:
             self._context.poll()
-        while self._process_completions(0, 0):
+        except BlockingIOError:  # nothing has completed since the last call
+            return
+        while self._running and self._process_completions(0, 0):
             pass
 
     def _process_completions(self, least: int, timeout_seconds: int) -> int:

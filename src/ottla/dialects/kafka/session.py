@@ -50,6 +50,7 @@ AT_ONCE_BYTES: Final = 1024 * 1024
 MOST_ELEMENTS: Final = 1_000_000
 """The limit on array elements in one request: each takes a few hundred bytes while it is handled."""
 
+_FETCH: Final = int(ApiKey.FETCH)
 _FAST_PATH_HEADER: Final = RequestHeader(int(ApiKey.PRODUCE), -1, -1, None)
 
 _log = logging.getLogger(__name__)
@@ -253,7 +254,7 @@ class KafkaSession:
     def _try_fast_path(self) -> AppendedRun | None:
         admission, context, reader = self._admission, self._context, self._reader
         pending_bytes = reader.pending_bytes
-        if not pending_bytes:
+        if not pending_bytes or context.api_key == _FETCH:  # after a Fetch, another one is far more likely
             return None
         max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._slots) - self._extra_requests)
         if not admission.watches_fast_path:

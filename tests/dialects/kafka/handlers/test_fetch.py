@@ -88,7 +88,7 @@ class Consumer:
         return {row.partition_index: row for topic in response.responses for row in topic.partitions}
 
     def is_watching(self):
-        return any(self.broker._fetch_reader._watchers.values())
+        return any(watch.entries for watch in self.broker._fetch_reader._watches.values())
 
 
 @pytest.mark.parametrize("partitions", [3, 260])
@@ -112,6 +112,10 @@ def test_a_sessionless_fetch_does_not_read_idle_partitions_again_after_its_wait(
 
     assert [len(batches_of(row)) for row in consumer.result(waiting).values()] == [0, 1, 0]
     assert consumer.log.accesses == {0: 1, 1: 2, 2: 1}
+    assert [row.high_watermark for row in consumer.result(consumer.send({0: 0, 1: 0})).values()] == [0, 1]
+    assert consumer.log.accesses[0] == 1, "nor does the next request"
+    assert consumer.result(consumer.send({0: 0}, isolation_level=1))[0].aborted_transactions == []
+    assert consumer.result(consumer.send({0: 1}))[0].error_code != 0
     assert not consumer.is_watching()
 
 

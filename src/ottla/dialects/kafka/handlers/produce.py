@@ -24,7 +24,6 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
-from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS  # noqa: F401
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.engine import Ticket
 from ottla.errors import (
