@@ -136,7 +136,7 @@ def load_again(tmp_path: Path) -> list[bytes | None]:
     ("position", "byte", "problem"),
     [
         (8, 0x80, "-2147483"),
-        (11, 3, "3 bytes long"),
+        (11, 3, "(minimum 14)"),
         (9, 1, "incomplete batch"),
         (16, 66, "66"),
         (40, 0x80, "fails its checksum"),

@@ -418,7 +418,7 @@ def test_damaged_leader_epochs_are_made_again_from_the_log(tmp_path: Path, conte
 
 
 def test_leftovers_of_unfinished_work_are_removed(tmp_path: Path) -> None:
-    for name in ("00000000000000000000.log.deleted", "00000000000000000000.index.cleaned", "x.tmp"):
+    for name in ("00000000000000000000.log.deleted", "00000000000000000000.index.cleaned", "partition.metadata.tmp"):
         FILES.write(str(tmp_path / name), b"x")
     open_log(tmp_path)
     assert not list(tmp_path.glob("*.deleted"))

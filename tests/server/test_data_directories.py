@@ -1,0 +1,332 @@
+"""Data directories as operators arrange them: mounts, links, copies and stray files."""
+
+import asyncio
+import errno
+import json
+import logging
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from ottla.cli.commands.storage import storage
+from ottla.client.sync import Admin, Consumer, Producer
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicId, TopicPartition
+from ottla.records.builder import BatchBuilder
+from ottla.server import Server, StartError
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.testing.cluster import broker_in_thread
+from tests.storage.harness import TOPIC_ID, TP, Kept, start_manager
+
+OTHER_ID = TopicId(b"\x07" * 16)
+COMPACTED = LogConfig(cleanup_policy=("compact",), internal_segment_bytes=100, min_cleanable_dirty_ratio=0.0)
+STRAY_FILES = ["gc.log", "2024.log", "1.snapshot", "notes.tmp", "a", "a.swap", "old.jafka", f"._{0:020d}.log"]
+
+
+def serve(data, **settings):
+    return broker_in_thread({"log.dirs": str(data), **settings})
+
+
+def startup_error(data):
+    async def start():
+        await Server(
+            BrokerConfig.from_properties({"log.dirs": str(data), "listeners": "PLAINTEXT://127.0.0.1:0"})
+        ).start()
+
+    with pytest.raises(StartError) as raised:
+        asyncio.run(start())
+    return str(raised.value)
+
+
+def read_all(broker):
+    with Consumer(broker.address) as consumer:
+        consumer.assign([TP])
+        consumer.seek_to_beginning()
+        return [consumer.next_record(30_000).value for _ in range(consumer.end_offsets([TP])[TP])]
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def problems(directory):
+    result = CliRunner().invoke(storage, ["verify", "--json", str(directory)], catch_exceptions=False)
+    found = [f"{Path(one['path']).name}: {one['problem']}" for one in json.loads(result.stdout)]
+    assert result.exit_code == bool(found)
+    return found
+
+
+def warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+def append(manager, count):
+    for _ in range(count):
+        builder = BatchBuilder()
+        builder.append(1_750_000_000_000, b"key", b"value")
+        manager.begin_append(TP, bytearray(builder.build()), 0)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    """A topic with five records in segments at offsets 0, 2 and 4."""
+    path = tmp_path_factory.mktemp("original")
+    with serve(path) as broker, Admin(broker.address) as admin, Producer(broker.address) as producer:
+        admin.create_topic("t", configs={"internal.segment.bytes": "150"})
+        for _ in range(5):
+            producer.send("t", b"v")
+    return path
+
+
+@pytest.fixture
+def data(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
+
+
+def test_the_parents_of_a_new_directory_are_synced(tmp_path):
+    synced = []
+
+    class Recording(LocalFileSystem):
+        def sync_directory(self, path):
+            synced.append(Path(path))
+
+    async def start():
+        settings = {
+            "log.dirs": f"{tmp_path}/a/b/data/",
+            "metadata.log.dir": f"{tmp_path}/c/meta",
+            "listeners": "PLAINTEXT://127.0.0.1:0",
+        }
+        server = Server(BrokerConfig.from_properties(settings), filesystem=Recording())
+        await server.start()
+        at_startup = set(synced)
+        await server.stop()
+        return at_startup
+
+    assert asyncio.run(start()) >= {tmp_path, tmp_path / "a", tmp_path / "a/b", tmp_path / "c"}
+
+
+def add_strays(data):
+    for name in ("lost+found", ".snapshot", ".Trash-1000", "@eaDir"):
+        (data / name).mkdir(parents=True)
+    for name in ("backup-2024", "do-not-delete", ".DS_Store"):
+        (data / name).write_text("x")
+    for partition in data.glob("*-0"):
+        (partition / "lost+found").mkdir()
+        for name in STRAY_FILES:
+            (partition / name).write_text("x")
+
+
+def test_a_fresh_volume_is_formatted(tmp_path, caplog):
+    add_strays(tmp_path)
+    with serve(tmp_path):
+        assert (tmp_path / "meta.properties").exists()
+    assert warnings(caplog) == []
+
+
+def test_stray_files_survive_recovery_and_the_tools(data):
+    add_strays(data)
+    (data / "t-00").mkdir()
+    (data / ".kafka_cleanshutdown").unlink()
+    strays = {path for path, content in contents(data).items() if content == b"x"}
+    assert problems(data) == []
+    assert CliRunner().invoke(storage, ["info", str(data)]).exit_code == 0
+    with serve(data) as broker:
+        assert read_all(broker) == [b"v"] * 5
+    assert strays <= contents(data).keys()
+
+
+@pytest.mark.parametrize("has_checkpoint", [True, False])
+def test_a_missing_partition_is_reported(data, caplog, has_checkpoint):
+    shutil.rmtree(data / "t-0")
+    if not has_checkpoint:
+        (data / "recovery-point-offset-checkpoint").unlink()
+    (problem,) = problems(data)
+    assert problem.startswith("t-0: the partition directory is missing")
+    assert CliRunner().invoke(storage, ["repair", str(data)]).exit_code == 1
+    with serve(data):
+        (warning,) = warnings(caplog)
+    assert "t-0" in warning
+    assert ("offset 5" in warning) is has_checkpoint
+
+
+@pytest.mark.parametrize(
+    ("pattern", "problem", "logged"),
+    [
+        ("*", "ends at offset 0 (expected at least 5)", "restarts empty"),
+        ("*4.*", "ends at offset 4 (expected at least 5)", "below its recovery point"),
+        ("*0.log", "records from offset 0 are missing", "0.log is missing"),
+        ("*2.*", "records from offset 2 are missing", None),
+    ],
+)
+def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
+    for path in (data / "t-0").glob(pattern):
+        path.unlink()
+    (found,) = problems(data)
+    assert problem in found
+    if logged:
+        with serve(data) as broker, Consumer(broker.address) as consumer:
+            consumer.end_offsets([TP])
+        assert logged in caplog.text
+
+
+def test_a_repaired_log_is_not_reported_as_incomplete(data):
+    os.truncate(data / f"t-0/{2:020d}.log", 80)
+    assert CliRunner().invoke(storage, ["repair", str(data)]).exit_code == 0
+    assert problems(data) == []
+
+
+def test_each_of_several_directories_is_verified_alone(tmp_path):
+    one, two = tmp_path / "one", tmp_path / "two"
+    with serve(f"{one},{two}") as broker, Admin(broker.address) as admin:
+        admin.create_topic("t", partitions=2)
+        admin.create_topic("deleted", partitions=2)
+        admin.delete_topic("deleted")
+    assert problems(one) == problems(two) == []
+    shutil.rmtree(two / "t-1")
+    assert problems(two) == ["t-1: the partition directory is missing"]
+
+
+def test_verify_writes_nothing(data):
+    (data / ".lock").unlink()
+    before = contents(data)
+    assert problems(data) == []
+    assert contents(data) == before
+
+
+@pytest.mark.parametrize("is_torn", [False, True])
+def test_a_hard_linked_backup_stays_intact_and_unlocked(data, tmp_path, is_torn):
+    if is_torn:
+        (data / ".kafka_cleanshutdown").unlink()
+        with (data / f"t-0/{4:020d}.log").open("ab") as file:
+            file.write(b"torn")
+    backup = shutil.copytree(data, tmp_path / "backup", copy_function=os.link)
+    before = contents(backup)
+    with serve(data) as broker, Producer(broker.address) as producer:
+        producer.send("t", b"new")
+        assert bool(problems(backup)) is is_torn
+        assert LocalFileSystem().lock(str(data / ".lock")) is None
+    assert contents(backup) == before
+    with serve(data) as broker:
+        assert read_all(broker) == [*[b"v"] * 5, b"new"]
+    assert (data / f"t-0/{0:020d}.log").stat().st_nlink == 2
+
+
+@pytest.mark.parametrize("name", ["data", "data/t-0"])
+def test_a_broken_link_fails_startup(data, tmp_path, name):
+    shutil.rmtree(tmp_path / name)
+    (tmp_path / name).symlink_to(tmp_path / "unmounted")
+    assert "broken symbolic link" in startup_error(data)
+
+
+def test_one_directory_under_two_names(data, tmp_path):
+    (tmp_path / "link").symlink_to(data)
+    assert "the same directory" in startup_error(f"{data},{tmp_path}/link")
+    with serve(f"{data}/", **{"metadata.log.dir": f"{tmp_path}/link"}) as broker:
+        assert len(read_all(broker)) == 5
+
+
+def link(path, target):
+    path.rename(target)
+    path.symlink_to(os.path.relpath(target, path.parent))
+
+
+ARRANGEMENTS = {
+    "linked log directory": lambda root: link(root / "one", root / "disk"),
+    "linked partition": lambda root: link(root / "one/t-0", root / "disk"),
+    "hard links": lambda root: shutil.copytree(root / "one", root / "backup", copy_function=os.link),
+    "stray files": lambda root: add_strays(root / "one"),
+}
+
+
+@pytest.mark.parametrize("moves", [False, True])
+@pytest.mark.parametrize("arrangement", ARRANGEMENTS)
+def test_the_life_of_a_topic(tmp_path, caplog, arrangement, moves):
+    properties = {"log.dirs": f"{tmp_path}/one,{tmp_path}/two/"}
+    manager = start_manager(tmp_path, properties=properties)
+    manager.create(TP, TOPIC_ID, COMPACTED)
+    append(manager, 2)
+    manager.close()
+    ARRANGEMENTS[arrangement](tmp_path)
+    backup = contents(tmp_path / "backup")
+
+    kept = Kept(tmp_path, properties=properties)
+    manager = kept.manager
+    manager.create(TP, TOPIC_ID, COMPACTED)
+    append(manager, 3)
+    size = manager.size_bytes(TP)
+    kept.advance(31)
+    assert manager.size_bytes(TP) == size * 2 / 5
+    if moves:
+        manager.directory_admin.move_to_directory(TP, f"{tmp_path}/two")
+        kept.advance(1)
+        assert (tmp_path / f"two/t-0/{4:020d}.log").exists()
+    manager.delete(TP)
+    manager.create(TP, OTHER_ID, COMPACTED)
+    append(manager, 1)
+    kept.advance(61)
+    assert manager.offsets(TP).log_end_offset == 1
+    manager.close()
+
+    assert len({path.resolve() for path in tmp_path.rglob("0*.log*") if path not in backup}) == 1
+    assert not list(tmp_path.glob("*/t-0.*"))
+    assert contents(tmp_path / "backup") == backup
+    assert warnings(caplog) == []
+
+
+def test_deleting_a_link_keeps_other_files_and_a_target_that_is_linked_again(data, tmp_path):
+    link(data / "t-0", tmp_path / "disk")
+    (data / "t-0/notes").write_text("x")
+    (data / "old").symlink_to(tmp_path / "disk")
+    before = contents(tmp_path / "disk")
+    LocalFileSystem().remove_tree(str(data / "old"))
+    assert contents(tmp_path / "disk") == before
+    LocalFileSystem().remove_tree(str(data / "t-0"))
+    assert list(contents(tmp_path / "disk")) == [tmp_path / "disk/notes"]
+
+
+def with_unrenamable_partition(directory, code):
+    class Unrenamable(LocalFileSystem):
+        def rename(self, source, target):
+            raise OSError(code, os.strerror(code))
+
+    manager = start_manager(directory, filesystem=Unrenamable())
+    manager.create(TP, TOPIC_ID, LogConfig())
+    append(manager, 2)
+    return manager
+
+
+def test_a_partition_on_its_own_mount_is_emptied(tmp_path):
+    manager = with_unrenamable_partition(tmp_path, errno.EBUSY)
+    (tmp_path / "t-0/lost+found").mkdir()
+    manager.delete(TP)
+    assert [path.name for path in (tmp_path / "t-0").iterdir()] == ["lost+found"]
+    manager.create(TP, OTHER_ID, LogConfig())
+    assert manager.offsets(TP).log_end_offset == 0
+    manager.close()
+
+
+def test_a_log_that_could_not_be_deleted_is_not_served_to_a_new_topic(tmp_path):
+    manager = with_unrenamable_partition(tmp_path, errno.EACCES)
+    with pytest.raises(KafkaStorageError):
+        manager.delete(TP)
+    with pytest.raises(KafkaStorageError):
+        manager.create(TP, OTHER_ID, LogConfig())
+    with pytest.raises(KafkaStorageError, match="deleted topic"):
+        manager.offsets(TP)
+    manager.close()
+
+
+def test_topics_do_not_share_a_directory_on_a_case_insensitive_volume(data):
+    manager = start_manager(data)
+    if not (data / "T-0").exists():
+        (data / "T-0").symlink_to("t-0")
+    before = contents(data / "t-0")
+    with pytest.raises(KafkaStorageError, match="differ only in case"):
+        manager.create(TopicPartition("T", 0), OTHER_ID, LogConfig())
+    assert contents(data / "t-0") == before
+    manager.close()

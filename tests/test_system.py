@@ -1,0 +1,111 @@
+"""The fallbacks for macOS and Windows, simulated by removing what those systems lack."""
+
+import errno
+import fcntl
+import os
+import resource
+import subprocess
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from ottla import system
+from ottla.client.sync import Consumer, Producer
+from ottla.testing.cluster import broker_in_thread
+
+ON_WINDOWS = """
+import asyncio, os, signal, socket, sys
+import click, rich.console  # they would look for Windows APIs
+sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "pwd", "grp", "uvloop", "caio"]))
+del signal.SIGHUP, signal.SIGALRM, signal.SIGPIPE, signal.alarm, asyncio.SelectorEventLoop.add_signal_handler
+del os.fork, os.register_at_fork, os.pread, os.preadv, os.writev, os.O_CLOEXEC, os.O_DIRECTORY, os.getuid
+platform, sys.platform = sys.platform, "win32"
+import ottla.system
+sys.platform = platform
+import ottla.client.sync
+from ottla.cli.main import main
+main()
+"""
+
+
+def on_windows(directory, *arguments, text=""):
+    command = [sys.executable, "-c", ON_WINDOWS, *arguments]
+    return subprocess.run(command, cwd=directory, input=text, capture_output=True, text=True, check=False, timeout=60)
+
+
+@pytest.mark.parametrize("arguments", [["serve", "--listen", "127.0.0.1:0"], ["storage", "verify", "."]])
+def test_windows_is_pointed_to_wsl_in_one_line(tmp_path, arguments):
+    result = on_windows(tmp_path, *arguments)
+    (line,) = result.stderr.splitlines()
+    assert result.returncode == 1
+    assert "WSL" in line
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_client_works_on_windows(tmp_path):
+    with broker_in_thread() as broker:
+        produced = on_windows(tmp_path, "produce", "t", "-b", broker.address, text="one\n")
+        assert produced.returncode == 0, produced.stderr
+        consumed = on_windows(tmp_path, "consume", "t", "--until", "end", "-b", broker.address)
+        assert consumed.stdout == "one\n", consumed.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "paths",
+    [
+        ["tests/storage/fs", "tests/server/test_server.py", "tests/server/test_data_directories.py"],
+        pytest.param(
+            ["tests/storage", "tests/server", "tests/engine", "tests/test_commitlog.py"], marks=pytest.mark.soak
+        ),
+    ],
+    ids=["system calls", "all"],
+)
+def test_storage_and_server_work_on_macos(paths):
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.macos", "-p", "no:cacheprovider", *paths]
+    result = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.fixture
+def full_sync(monkeypatch):
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", Mock())
+    monkeypatch.setattr(os, "fsync", Mock())
+    return fcntl.fcntl
+
+
+def test_a_full_sync_is_preferred(full_sync):
+    system.sync_data(7)
+    full_sync.assert_called_once_with(7, 51)
+    os.fsync.assert_not_called()
+
+
+def test_only_an_unsupported_full_sync_falls_back(full_sync):
+    full_sync.side_effect = [OSError(errno.EIO, "failed"), OSError(errno.ENOTSUP, "unsupported")]
+    with pytest.raises(OSError, match="failed"):
+        system.sync_data(7)
+    system.sync_data(7)
+    os.fsync.assert_called_once_with(7)
+
+
+def test_the_descriptor_limit_falls_back_to_open_max(monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", Mock(side_effect=[ValueError, None]))
+    assert system.raise_descriptor_limit() == 10_240
+
+
+@pytest.mark.parametrize("is_linux", [True, False])
+def test_fetches_are_copied_without_sendfile(monkeypatch, is_linux):
+    monkeypatch.setattr(system, "_IS_LINUX", is_linux)
+    monkeypatch.setattr(os, "sendfile", Mock(side_effect=OSError(errno.EINVAL, "unsupported file system")))
+    value = os.urandom(900_000)
+    with broker_in_thread() as broker, Producer(broker.address) as producer, Consumer(broker.address) as consumer:
+        producer.send("t", value)
+        consumer.assign_topics("t")
+        consumer.seek_to_beginning()
+        assert consumer.next_record(30_000).value == value
+    assert os.sendfile.called is is_linux
