@@ -37,6 +37,7 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
         (SASL | {"principal.builder.class": "com.X"}, "principal.builder.class"),
         (SASL | {"ottla.scram.initial.users": f"alice:{PASSWORD}"}, "expected entries"),
         (SASL | {"ottla.scram.initial.users": f"SCRAM-SHA-256=[password={PASSWORD}]"}, "needs a name"),
+        (SASL | {PLAIN_JAAS: PLAIN + ' required user_a="${env:A}";'}, "unresolved placeholder"),
         (TLS_LISTENER, "requires a key store"),
         (TLS | {"ssl.keystore.type": "PKCS11"}, "PKCS11"),
         (TLS | {"ssl.enabled.protocols": "TLSv1.1"}, "ssl.enabled.protocols"),

@@ -618,7 +618,7 @@ BROKER: Final[Mapping[str, str]] = {
     "ssl.client.auth": ("Whether clients must (`required`), may (`requested`) or need not show a certificate."),
     "ssl.enabled.protocols": "TLS versions that are allowed.",
     "ssl.endpoint.identification.algorithm": (
-        "Host name verification of outgoing connections; for the JWKS endpoint, set it as a JAAS option."
+        "Host name verification of outgoing connections. No effect: for the JWKS endpoint it is a JAAS option."
     ),
     "ssl.engine.factory.class": "Java class that creates TLS engines. " + BUILT_IN_ONLY,
     "ssl.key.password": "Password of the private key.",

@@ -1,8 +1,8 @@
 """Bound the memory that incomplete requests hold on all listeners together (`queued.max.request.bytes`).
 
 Above the limit, large requests are received one at a time, each with a deadline. Small requests are never paused, so
-stalled connections cannot block ordinary clients. Their memory is bounded by a ceiling instead, above which the least
-recently active connections are closed.
+stalled connections cannot block ordinary clients. Their memory is bounded by a ceiling instead, above which the
+connections with the largest and longest-stalled requests are closed.
 """
 
 from __future__ import annotations
@@ -61,7 +61,11 @@ class RequestMemory:
                 receiver.wait_for_memory(True)
                 self._serve_first()
             while self.used_bytes > self._ceiling:
-                self._evict(min(self._sizes, key=_last_active))
+                self._evict(max(self._sizes, key=self._waste))
+
+    def _waste(self, receiver: Receiver) -> tuple[float, int]:
+        size = self._sizes[receiver]
+        return size * (self._clock.monotonic() - receiver.last_active), size
 
     def _dequeue(self, receiver: Receiver) -> None:
         if receiver not in self._queue:
@@ -91,7 +95,3 @@ class RequestMemory:
         )
         receiver.abort()
         self.update(receiver, 0)
-
-
-def _last_active(receiver: Receiver) -> float:
-    return receiver.last_active

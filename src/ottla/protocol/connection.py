@@ -127,7 +127,7 @@ class FrameReader:
         own = self._own
         if own is None:
             return 0
-        return len(own) if len(own) <= RESTING_BYTES else max(self._end, RESTING_BYTES)
+        return len(own) if len(own) <= RESTING_BYTES else self._end
 
     def get_buffer(self) -> memoryview:
         """Return a non-empty buffer to receive into."""

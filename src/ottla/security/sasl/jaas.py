@@ -74,8 +74,10 @@ def format_jaas_config(mechanism: str, options: Mapping[str, str]) -> str:
 
 
 def check_login_modules(setting: str, modules: Sequence[LoginModule]) -> None:
-    """Raise `ConfigError` for a Kerberos or custom login module."""
+    """Raise `ConfigError` for a Kerberos or custom login module, or a placeholder that would become a password."""
     for module in modules:
+        if any(re.fullmatch(r"\$\{[\w.-]+:.+\}", value) for value in module.options.values()):
+            raise ConfigError(f"{setting}: an option is an unresolved placeholder; check config.providers")
         if module.class_name not in LOGIN_MODULES.values():
             raise ConfigError(
                 f"{setting}: the login module {module.class_name} is not supported; "

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
 import ssl
 import threading
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
@@ -20,6 +22,8 @@ from ottla.security.tls.principals import MAPPING_RULES, PrincipalMapper, distin
 from ottla.security.tls.stores import KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, install_trust_store, load_key_store
 
 CLIENT_AUTH: Final = "ssl.client.auth"
+RETRY_SECONDS: Final = 60.0
+"""A failed reload is repeated, since its cause may be temporary, such as a lack of file descriptors."""
 _VERIFY_MODES: Final = {"none": ssl.CERT_NONE, "requested": ssl.CERT_OPTIONAL, "required": ssl.CERT_REQUIRED}
 
 _log = logging.getLogger(__name__)
@@ -30,7 +34,7 @@ class ServerTls:
 
     Attributes:
         certificate: The certificate in use.
-        reload_failures: How many changes to the stores were rejected.
+        reload_failures: How many reloads have failed.
     """
 
     def __init__(self, config: BrokerConfig, listener: Listener) -> None:
@@ -41,6 +45,7 @@ class ServerTls:
         self._lock = threading.Lock()
         self._loaded = _fingerprint(self._properties)
         self._context, self.certificate = _load(self._properties)
+        self._retry_at = math.inf
         self.reload_failures = 0
         try:
             _check_validity(self.certificate)
@@ -59,8 +64,8 @@ class ServerTls:
         with self._lock:
             properties = self._properties
             fingerprint = _fingerprint(properties)
-            if fingerprint != self._loaded:
-                self._loaded = fingerprint
+            if fingerprint != self._loaded or time.monotonic() >= self._retry_at:
+                self._loaded, self._retry_at = fingerprint, math.inf
                 self._reload(properties)
             return self._context
 
@@ -78,6 +83,7 @@ class ServerTls:
                 _check_validity(certificate)
         except ConfigError as error:
             self.reload_failures += 1
+            self._retry_at = time.monotonic() + RETRY_SECONDS
             _log.error("listener %s keeps its previous certificates: %s", self._listener.name, error)
         else:
             self._context, self.certificate = context, certificate
