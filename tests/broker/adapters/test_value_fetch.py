@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.adapters.value_fetch import ValueFetch
-from ottla.broker.adapters.value_reader import STRETCH_BYTES
+from ottla.broker.adapters.value_reader import CHUNK_BYTES
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
@@ -90,9 +90,9 @@ def test_all_there_is_comes_from_as_many_files_as_there_are_a_turn_for_each_stre
         for number in range(300):
             append(running, *[b"%010d" % number * 100] * 10)
         asked = Asked(running, 10)
-        assert take_turns(running, asked) >= 3 * MIB // STRETCH_BYTES - 1
+        assert take_turns(running, asked) >= 3 * MIB // CHUNK_BYTES - 1
         assert asked.answers == [(2990, b"".join(b"%010d" % number * 1000 for number in range(1, 300)))]
-        assert max(asked.opened) <= STRETCH_BYTES / 1000
+        assert max(asked.opened) <= CHUNK_BYTES / 1000
 
     run(test)
 

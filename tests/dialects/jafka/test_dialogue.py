@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.adapters.value_reader import STRETCH_BYTES, take_bytes
+from ottla.broker.adapters.value_reader import CHUNK_BYTES, take_bytes
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import PartitionRead
@@ -408,7 +408,7 @@ def test_questions_convert_a_stretch_at_a_time_and_wait_for_their_turn(run: Any)
                 running.advance(0)
                 turns += 1
         places = [struct.unpack(">ihiq", answer[:18])[3] for answer in batched(answers.result(), 18)]
-        assert 0 < places[0] < 2 * STRETCH_BYTES < places[-1] == 200 * len(message(value))
+        assert 0 < places[0] < 2 * CHUNK_BYTES < places[-1] == 200 * len(message(value))
         assert len(places) == 20 and places == sorted(places) and turns > 2
         client.close()
 

@@ -1,14 +1,10 @@
-"""Topics as Jafka's clients see them: a partition is a stream of bytes, and an offset is a place in it.
+"""Topics for Jafka clients, to which a partition is a byte stream and an offset a position in it.
 
-A topic that such a client makes is in Jafka's format: its only log has the messages as they were sent, and whoever
-speaks another dialect reads them converted (`storage.jafka.topic_log`). Any other topic is in Kafka's format. Beside
-a partition of that kind lies, once a Jafka client has used it, a copy in Jafka's form. Records go into both:
+A topic created by a Jafka client is stored only in Jafka's format (`storage.jafka.topic_log`). A partition in Kafka's
+format gets a Jafka mirror on first use. Jafka producers write to both logs, and other producers' records are converted
+when a Jafka client reads. Byte offsets therefore stay valid across compaction, retention and restarts.
 
-* what a Jafka client produces is appended to the Kafka log as records, and as it came to the copy;
-* what others produce reaches the copy when a Jafka client looks: `log` catches up with the Kafka log first.
-
-So an offset of a Jafka client is a position in files that stay, whatever compaction, retention or a restart make of the
-Kafka log. A message has no key and no time; what Kafka records have of that is left out, a null value is empty.
+Conversion drops keys and timestamps, and turns a null value into an empty one.
 """
 
 from __future__ import annotations
@@ -18,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from ottla.broker.adapters.value_reader import STRETCH_BYTES, read_values
+from ottla.broker.adapters.value_reader import CHUNK_BYTES, read_values
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
@@ -42,7 +38,7 @@ HOUR_MS: Final = 3_600_000
 
 
 class ByteLog(Protocol):
-    """A partition's messages and their places; local: `storage.jafka.log`."""
+    """A partition's messages, addressed by byte position; implemented in `storage.jafka.log`."""
 
     next_kafka_offset: int
 
@@ -62,18 +58,18 @@ class ByteLog(Protocol):
 
 
 class ByteLogs(Protocol):
-    """Where these logs are; local: `storage.jafka.manager`. Raises `KafkaStorageError`."""
+    """Access to byte logs; implemented in `storage.jafka.manager`. Raises `KafkaStorageError`."""
 
     def of_topic(self, partition: TopicPartition) -> ByteLog:
         """Return the log of a partition whose topic is in Jafka's format."""
 
     def beside(self, partition: TopicPartition, kafka_offset: int) -> ByteLog:
-        """Return the copy of a partition in Kafka's format; a new one begins with the record of that offset."""
+        """Return the mirror of a partition in Kafka's format. A new one starts at `kafka_offset`."""
 
 
 @dataclass(frozen=True, slots=True)
 class JafkaTopicSettings:
-    """What topics made by Jafka's clients get, and when logs are flushed."""
+    """Defaults and flush intervals for topics used by Jafka clients."""
 
     partition_counts: Mapping[str, int]
     retention_hours: Mapping[str, int]
@@ -92,9 +88,9 @@ class JafkaTopicSettings:
         )
 
     def new_topic(self, name: str, count: int) -> NewTopic:
-        """Return a topic of Jafka's clients. A record needs a little more room than a message, its batch a header."""
-        room = self.max_message_bytes + BATCH_OVERHEAD_BYTES
-        configs = [("max.message.bytes", str(room)), (FORMAT, JAFKA_FORMAT)]
+        """Define a topic in Jafka's format, with a size limit that allows for the record batch overhead."""
+        limit = self.max_message_bytes + BATCH_OVERHEAD_BYTES
+        configs = [("max.message.bytes", str(limit)), (FORMAT, JAFKA_FORMAT)]
         if name in self.retention_hours:
             configs.append(("retention.ms", str(self.retention_hours[name] * HOUR_MS)))
         return NewTopic(name, count, configs=configs)
@@ -107,7 +103,7 @@ def _by_topic(items: Iterable[str]) -> dict[str, int]:
 
 
 def take_over(metadata: MetadataController, logs: Sequence[TopicPartition]) -> None:
-    """Make topics of logs that Jafka's own server left. Raises `KafkaError`, before any is made, if one cannot be."""
+    """Create topics for logs written by a Jafka server. Raises `KafkaError` before creating any."""
     settings = JafkaTopicSettings.from_config(metadata.settings.values)
     counts: dict[str, int] = {}
     for log in logs:
@@ -120,19 +116,19 @@ def take_over(metadata: MetadataController, logs: Sequence[TopicPartition]) -> N
             least = settings.partition_counts.get(name, metadata.settings.values.num_partitions)
             new.append(settings.new_topic(name, max(count, least)))
         elif known.configs.get(FORMAT) != JAFKA_FORMAT:
-            raise TopicAlreadyExists(f"there is a log of Jafka's for the topic {name}, which is in Kafka's format")
+            raise TopicAlreadyExists(f"found a Jafka log for the topic {name}, which is in Kafka's format")
         elif count > len(known.partitions):
             grown.append(GrownTopic(name, count))
-    for is_trial in (True, False):
-        made = metadata.create_topics(new, validate_only=is_trial).answer
-        more = metadata.create_partitions(grown, validate_only=is_trial).answer
-        for result in (*made.values(), *more.values()):
+    for is_dry_run in (True, False):
+        created = metadata.create_topics(new, validate_only=is_dry_run).answer
+        more = metadata.create_partitions(grown, validate_only=is_dry_run).answer
+        for result in (*created.values(), *more.values()):
             if isinstance(result, KafkaError):
-                raise type(result)(f"a log of Jafka's cannot be taken over: {result}")
+                raise type(result)(f"a Jafka log cannot be taken over: {result}")
 
 
 class BatchesBuilder:
-    """Makes record batches of payloads that a topic takes. Raises `MessageTooLarge`."""
+    """Packs payloads into record batches within a topic's size limit. Raises `MessageTooLarge`."""
 
     __slots__ = ("_builder", "_max_bytes", "_now_ms", "batches")
 
@@ -171,30 +167,30 @@ class JafkaTopics:
         """The ticket of the latest topic change, which also covers the earlier ones."""
         self._logs = logs
         self._unflushed: dict[int, set[ByteLog]] = {}
-        """Logs to be flushed when their time comes, by how long they wait."""
+        """Logs awaiting a flush, by flush interval."""
 
     # -- topics ---------------------------------------------------------------------------------------------------
 
     def partition(self, topic: str, number: int) -> Partition:
-        """Return a partition of a topic, which is made where it is missing. Raises `KafkaError`."""
+        """Return a partition, creating the topic if necessary. Raises `KafkaError`."""
         if self.broker.find_topic(topic) is None:
             self.create(topic, self.settings.partition_counts.get(topic, self.broker.config.num_partitions))
         return self.broker.partition(topic, number)
 
     def create(self, topic: str, count: int) -> int:
-        """Create a topic, or raise its number of partitions; returns the number then. Raises `KafkaError`."""
+        """Create or grow a topic and return its partition count. Raises `KafkaError`."""
         found = self.broker.find_topic(topic)
         if found is None and count:
             created = self._track(self.broker.metadata.create_topics([self.settings.new_topic(topic, count)]))[topic]
             if not isinstance(created, CreatedTopic):
                 raise created
             return count
-        has = 0 if found is None else len(found.partitions)
-        if count > has:
+        current = 0 if found is None else len(found.partitions)
+        if count > current:
             error = self._track(self.broker.metadata.create_partitions([GrownTopic(topic, count)]))[topic]
             if isinstance(error, KafkaError):
                 raise error
-        return max(count, has)
+        return max(count, current)
 
     def delete(self, topic: str) -> int:
         """Delete a topic with its files; returns how many partitions it had."""
@@ -211,17 +207,17 @@ class JafkaTopics:
     # -- messages -------------------------------------------------------------------------------------------------
 
     def produce(self, topic: str, choose: Callable[[], Partition], messages: bytes | memoryview) -> Steps[None]:
-        """Check a set, then append all of it as it was sent; in Kafka's format, its payloads as records, too.
+        """Validate a message set and append it; for a topic in Kafka's format, also as records.
 
-        `choose` gives a partition of the topic, which may be made only then. Where others' records are not in the copy
-        yet and cannot be by now, this set comes after them, converted, and so does one of more than a piece. Pieces of
-        that size are appended in turns of their own, between which others may append. Raises `KafkaError`, `OSError`.
+        `choose` is called after validation and may create the topic. If the mirror lags or the set has several pieces,
+        the set reaches the mirror later, by conversion. Other appends may occur between pieces. Raises `KafkaError` or
+        `OSError`.
         """
         known = self.broker.find_topic(topic)
         config = known.partitions[0].config if known is not None else None
         builder = None if config is None or config.is_jafka else BatchesBuilder(self.broker.clock.wall_ms(), config)
-        most = self.settings.max_message_bytes
-        walk = SetWalk(messages, most, max_inflated_bytes=max_inflated_bytes(most))
+        max_bytes = self.settings.max_message_bytes
+        walk = SetWalk(messages, max_bytes, max_inflated_bytes=max_inflated_bytes(max_bytes))
         while not walk.is_over:
             payloads = walk.take()
             if builder is not None:
@@ -237,7 +233,7 @@ class JafkaTopics:
         elif builder is not None:
             yield from self._append_batches(partition, messages, walk.pieces, builder.finish())
         else:
-            raise UnknownTopicOrPartition("the topic was made anew while messages for it were looked at")
+            raise UnknownTopicOrPartition("the topic was recreated while its messages were being validated")
 
     def produce_durably(self, choose: Callable[[], Partition], message: bytes | memoryview) -> Ticket:
         """Append one uncompressed message as a record batch, which is flushed at once. Raises `KafkaError`."""
@@ -280,7 +276,7 @@ class JafkaTopics:
             self._flush_later(partition, log)
 
     def log(self, partition: Partition) -> ByteLog:
-        """Return a partition's messages, as far as the Kafka log is converted. Raises `KafkaError`, `OSError`."""
+        """Return a partition's byte log, after advancing its mirror. Raises `KafkaError` or `OSError`."""
         if partition.config.is_jafka:
             return self._logs.of_topic(partition.topic_partition)
         offsets = partition.offsets()
@@ -290,32 +286,29 @@ class JafkaTopics:
         return log
 
     def _catch_up(self, partition: Partition, log: ByteLog) -> None:
-        """Convert a stretch of what came to the Kafka log from elsewhere, as far as consumers may see it.
-
-        The next question goes on. Where this turn of the loop is over, nothing is.
-        """
-        left_bytes = STRETCH_BYTES
+        """Convert one chunk of records below the high watermark, if the time slice allows."""
+        left_bytes = CHUNK_BYTES
         while left_bytes > 0:
             offsets = partition.offsets()
             position = max(log.next_kafka_offset, offsets.log_start_offset)
             if position >= offsets.high_watermark or self.broker.time_slices.is_over():
                 return
-            stretch = read_values(partition, position)
-            messages = build_set(stretch.values)
-            left_bytes -= stretch.size_bytes + len(messages)
+            chunk = read_values(partition, position)
+            messages = build_set(chunk.values)
+            left_bytes -= chunk.size_bytes + len(messages)
             if messages:
-                log.append(messages, len(stretch.values), stretch.next_offset)
+                log.append(messages, len(chunk.values), chunk.next_offset)
                 log.flush()
-            log.next_kafka_offset = stretch.next_offset
-            if stretch.problem is not None:
-                raise stretch.problem
-            if stretch.next_offset <= position:
+            log.next_kafka_offset = chunk.next_offset
+            if chunk.problem is not None:
+                raise chunk.problem
+            if chunk.next_offset <= position:
                 return
 
-    # -- what happens by itself -----------------------------------------------------------------------------------
+    # -- scheduled flushes --
 
     def _flush_later(self, partition: Partition, log: ByteLog) -> None:
-        """Have what was appended flushed when its topic's time comes, should it not be by then."""
+        """Schedule a flush after the topic's flush interval."""
         wait_ms = self.settings.flush_intervals_ms.get(partition.topic_partition.topic, self.settings.flush_ms)
         waiting = self._unflushed.setdefault(wait_ms, set())
         if not waiting:

@@ -1,7 +1,6 @@
-"""`ValueFetch`: a fetch for dialects that hand out values: collects them from an offset on, and waits for more.
+"""A long-poll fetch that returns record values.
 
-Values are collected a stretch at a time, each in a turn of the loop of its own. What was there before a wait is not
-held meanwhile but counted, and read again when there is enough.
+It reads one chunk per event-loop iteration. While waiting it holds only a count, and reads the values again afterwards.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ottla.broker.adapters.value_reader import STRETCH_BYTES, read_values
+from ottla.broker.adapters.value_reader import CHUNK_BYTES, read_values
 from ottla.broker.broker import Broker
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.partition import PartitionRead
@@ -23,10 +22,9 @@ VALUE_OVERHEAD_BYTES: Final = 4
 
 
 class ValueFetch:
-    """One fetch. `on_done` is called once, maybe before `__init__` returns: with how many values there are, encoded.
+    """One fetch. `on_done` gets the count and the encoded values once, possibly before `__init__` returns.
 
-    `encode` turns values into bytes that are put one behind the other. There are about `max_bytes` of them, counting 4
-    for each value besides, and at least one value if there is any.
+    The result is limited to `max_bytes`, counting four extra bytes per value, but always includes the first value.
     """
 
     def __init__(
@@ -41,7 +39,7 @@ class ValueFetch:
         encode: Callable[[Sequence[bytes]], bytes],
         on_done: Callable[[int, bytes | KafkaError], None],
     ) -> None:
-        """Begin. A start below the first record is the first record, one beyond the end has no values."""
+        """Start the fetch. An offset below the log start is raised to it; one past the end returns no values."""
         self._broker = broker
         self._partition = partition
         self._start_offset = min(start_offset, LAST_OFFSET)
@@ -51,23 +49,23 @@ class ValueFetch:
         self._encode = encode
         self._on_done = on_done
         self._waiting: Waiting[FetchPlan] | None = None
-        self._turn: Timer | None = None
+        self._next_step: Timer | None = None
         self._count_before = 0
-        """Values that were there before the wait."""
+        """The number of values found before the wait."""
         self._collect()
 
     def hurry(self) -> None:
-        """Answer with what there is."""
+        """Complete now with the available values."""
         self._deadline = 0.0
         if self._waiting is not None:
             self._waiting.finish_now()
 
     def cancel(self) -> None:
-        """Nobody waits any more."""
+        """Abandon the fetch."""
         if self._waiting is not None:
             self._waiting.cancel()
-        if self._turn is not None:
-            self._turn.cancel()
+        if self._next_step is not None:
+            self._next_step.cancel()
 
     def _collect(self) -> None:
         self._count_before = 0
@@ -78,15 +76,15 @@ class ValueFetch:
         self._step()
 
     def _step(self) -> None:
-        """Take a stretch; then comes the next one, or a wait, or the answer."""
-        self._turn = None
+        """Read one chunk, then continue, wait or complete."""
+        self._next_step = None
         try:
-            is_more = self._take_stretch()
+            is_more = self._read_chunk()
         except KafkaError as error:
             self._on_done(0, error)
             return
         if is_more:
-            self._turn = self._broker.timers.call_at(self._broker.clock.monotonic(), self._step)
+            self._next_step = self._broker.timers.call_at(self._broker.clock.monotonic(), self._step)
         elif not self._begin_wait():
             if self._count_before:
                 self._deadline = 0.0
@@ -94,27 +92,27 @@ class ValueFetch:
             else:
                 self._on_done(self._count, b"".join(self._parts))
 
-    def _take_stretch(self) -> bool:
-        """Add the values of a stretch; returns whether another one is there and wanted.
+    def _read_chunk(self) -> bool:
+        """Add one chunk's values and return whether to read another.
 
-        Raises where there is none, `CorruptMessage` and the like for damage that no value stands before.
+        Raises `KafkaError` for an unknown partition, or for corruption before the first value.
         """
         partition = self._broker.partition(self._partition.topic, self._partition.partition)
         offsets = partition.offsets()
         self._offset = max(self._offset, offsets.log_start_offset)
         if self._offset >= offsets.high_watermark:
             return False
-        stretch = read_values(partition, self._offset)
-        self._add(stretch.values)
-        if stretch.problem is not None and not self._count:
-            raise stretch.problem
-        if stretch.problem is not None or stretch.next_offset <= self._offset:
+        chunk = read_values(partition, self._offset)
+        self._add(chunk.values)
+        if chunk.problem is not None and not self._count:
+            raise chunk.problem
+        if chunk.problem is not None or chunk.next_offset <= self._offset:
             self._left_bytes = 0
-        self._offset = stretch.next_offset
+        self._offset = chunk.next_offset
         return self._left_bytes > 0 and self._offset < offsets.high_watermark
 
     def _add(self, values: list[bytes]) -> None:
-        """Add as many values as there is room for, at least the first of all."""
+        """Add the values that fit, and always the first of the fetch."""
         taken = 0
         for value in values:
             self._left_bytes -= VALUE_OVERHEAD_BYTES + len(value)
@@ -125,13 +123,13 @@ class ValueFetch:
         self._parts.append(self._encode(values[:taken]))
 
     def _begin_wait(self) -> bool:
-        """Wait for more, if there is too little, room and time; False where nothing is to be waited for."""
+        """Wait for more values if they are needed and the limits allow; return whether the wait began."""
         count = self._count_before + self._count
         wait_ms = round((self._deadline - self._broker.clock.monotonic()) * 1000)
         if count >= self._min_count or self._left_bytes <= 0 or wait_ms <= 0:
             return False
-        entry = FetchEntry(self._partition.topic, ZERO_TOPIC_ID, self._partition.partition, self._offset, STRETCH_BYTES)
-        found = self._broker.fetch(FetchPlan([entry], wait_ms, 1, STRETCH_BYTES), self._wake)
+        entry = FetchEntry(self._partition.topic, ZERO_TOPIC_ID, self._partition.partition, self._offset, CHUNK_BYTES)
+        found = self._broker.fetch(FetchPlan([entry], wait_ms, 1, CHUNK_BYTES), self._wake)
         if not isinstance(found, Waiting):  # an offset beyond the end
             _release(found)
             return False

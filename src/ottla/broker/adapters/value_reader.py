@@ -1,8 +1,6 @@
-"""From a partition to the values of its records, for dialects that hand out values and not batches.
+"""Reads record values from a partition, by the consumer's rules (`records.reading`).
 
-Kafka's own dialect sends batches as they are; whoever speaks another protocol must open them here, by the rules that
-hold for any consumer (`records.reading`). That costs time for each record, and so it goes by stretches, between which
-others get their turn.
+Decoding costs time per record, so it is done in chunks.
 """
 
 from __future__ import annotations
@@ -14,14 +12,14 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import IsolationLevel
 from ottla.records.reading import RecordReader, split_readable
 
-STRETCH_BYTES: Final = 256 * 1024
-"""What is opened at a time: some ten milliseconds, unless it is compressed well."""
+CHUNK_BYTES: Final = 256 * 1024
+"""About ten milliseconds of decoding, unless the data is highly compressed."""
 
 
-class Stretch(NamedTuple):
-    """Values in a row, empty for null, and the offset at which the next stretch begins.
+class ValueChunk(NamedTuple):
+    """Consecutive values (empty for null), the next offset and the number of bytes read.
 
-    `size_bytes` is what was read for them. A `problem` says why there are no more: the batch behind them is damaged.
+    `problem` is set if the next batch is corrupt.
     """
 
     values: list[bytes]
@@ -30,19 +28,19 @@ class Stretch(NamedTuple):
     problem: KafkaError | None
 
 
-def read_values(partition: Partition, offset: int) -> Stretch:
-    """Read what consumers may see from an offset on, of one stretch; blocks where that is not in memory.
+def read_values(partition: Partition, offset: int) -> ValueChunk:
+    """Read one chunk below the high watermark, blocking if it is not in the page cache.
 
-    Raises `OffsetOutOfRange`, `KafkaStorageError`.
+    Raises `OffsetOutOfRange` or `KafkaStorageError`.
     """
-    read = partition.read(offset, STRETCH_BYTES, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
+    read = partition.read(offset, CHUNK_BYTES, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
     batches, end = split_readable(take_bytes(read), with_legacy=True)
     reader = RecordReader(batches, offset, end=end, limit=read.offsets.high_watermark)
     values: list[bytes] = []
     while records := reader.next_records():
         values += [record.value or b"" for record in records]
     problem = None if reader.problem is None else reader.problem.error
-    return Stretch(values, reader.next_fetch_offset, read.size_bytes, problem)
+    return ValueChunk(values, reader.next_fetch_offset, read.size_bytes, problem)
 
 
 def take_bytes(read: PartitionRead) -> bytes:
