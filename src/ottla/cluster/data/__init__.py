@@ -1,0 +1,1 @@
+"""The data plane: commits, archives and restores the logs that this broker leads."""

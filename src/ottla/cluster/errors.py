@@ -1,0 +1,31 @@
+"""The failures of a cluster's services. Every message is one line and contains no secret."""
+
+from __future__ import annotations
+
+
+class ClusterError(Exception):
+    """The cluster's settings or stored data cannot be used."""
+
+
+class ServiceError(ClusterError):
+    """A request failed and may succeed later. If it was a write, it may have taken effect."""
+
+
+class DatabaseError(ServiceError):
+    """A PostgreSQL request failed, timed out or drew a warning."""
+
+
+class StoreError(ServiceError):
+    """An object store request failed."""
+
+
+class CorruptData(ClusterError):
+    """Stored data is incomplete or fails its checksum."""
+
+
+class MissingObject(CorruptData):
+    """The store has no object with this key."""
+
+
+class LeaseLost(ClusterError):
+    """This broker's lease was fenced, so it can no longer write."""

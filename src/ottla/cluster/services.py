@@ -1,0 +1,139 @@
+"""Opens a cluster's database and store, checks that they belong together, and creates a new cluster.
+
+A marker object ties the store to the database. Creation commits the schema in the state `creating`, writes the marker
+and then leaves that state, so any broker can finish an interrupted creation.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final, NamedTuple
+from uuid import UUID, uuid4
+
+from ottla.cluster.database import Connection, Database, Session
+from ottla.cluster.errors import ClusterError, MissingObject
+from ottla.cluster.schema import ACTIVE, CREATING, FORMAT_VERSION, TABLES
+from ottla.cluster.store import ObjectStore
+from ottla.model import format_uuid
+from ottla.random_ids import random_uuid
+
+MARKER_KEY: Final = "ottla-cluster.json"
+_CREATION_LOCK: Final = int.from_bytes(b"ottla")
+
+
+class Services(NamedTuple):
+    """An open cluster. `state` is its state at the time of opening."""
+
+    database: Database
+    store: ObjectStore
+    cluster_id: str
+    store_id: UUID
+    state: str
+
+    @property
+    def key_prefix(self) -> str:
+        """The prefix of all data objects."""
+        return self.store_id.hex
+
+    def object_key(self, lease: UUID, number: int) -> str:
+        """Return the key of a lease's object. The lease row must exist before the object does."""
+        return f"{self.key_prefix}/{lease.hex}/{number}"
+
+
+async def open_services(
+    database_url: str, store_url: str, *, cluster_id: str | None = None, create_as: str | None = ACTIVE
+) -> Services:
+    """Connect to a cluster. The caller checks its `state` and finally calls `database.close`.
+
+    Args:
+        database_url: The value of `ottla.cluster.database`.
+        store_url: The value of `ottla.cluster.store`.
+        cluster_id: The id that the cluster must have; by default any, and a random one for a new cluster.
+        create_as: The state in which to create a missing cluster. With None nothing is written.
+
+    Raises:
+        ClusterError: A service is unusable, belongs to another cluster or has a newer format.
+    """
+    database, store = Database(database_url), ObjectStore(store_url)
+    session = database.session()
+    try:
+        services = await _find(session, database, store)
+        if services is None or services.state == CREATING:
+            if create_as is None:
+                raise ClusterError(f"{database.name} contains no Ottla cluster")
+            services = await _create(session, database, store, cluster_id or format_uuid(random_uuid()), create_as)
+    finally:
+        session.close()
+    if cluster_id and cluster_id != services.cluster_id:
+        raise ClusterError(f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})")
+    return services
+
+
+async def _find(session: Session, database: Database, store: ObjectStore) -> Services | None:
+    marker = await _read_marker(store)  # first: a concurrent creation writes it after the schema
+    async with session.use() as connection:
+        services = await _read_cluster(connection, database, store)
+    if marker is None and services is not None and services.state != CREATING:
+        marker = await _read_marker(store)
+        if marker is None:
+            raise ClusterError(
+                f"{store.name} is not the store of cluster {services.cluster_id}: it has no {MARKER_KEY}; check "
+                "ottla.cluster.store"
+            )
+    if marker is not None and (services is None or marker != _marker(services)):
+        raise _foreign_store(database, store)
+    return services
+
+
+async def _create(session: Session, database: Database, store: ObjectStore, cluster_id: str, state: str) -> Services:
+    store_id = uuid4()
+    probe = f"probe-{store_id.hex}"  # read-only credentials must fail before the schema exists
+    await store.put_if_absent(probe, b"")
+    await store.delete([probe])
+    async with session.transaction() as connection:
+        await connection.execute("select pg_advisory_xact_lock($1)", _CREATION_LOCK)
+        services = await _read_cluster(connection, database, store)
+        if services is None:
+            services = Services(database, store, cluster_id, store_id, CREATING)
+            if not await connection.fetchval("select true from pg_namespace where nspname = 'ottla'"):
+                await connection.execute("create schema ottla")
+            await connection.execute(TABLES)
+            insert = "insert into cluster (id, store_id, format_version, state) values ($1, $2, $3, $4)"
+            await connection.execute(insert, cluster_id, store_id, FORMAT_VERSION, CREATING)
+    await store.put_if_absent(MARKER_KEY, _marker(services))
+    if await _read_marker(store) != _marker(services):
+        raise _foreign_store(database, store)
+    async with session.use() as connection:
+        update = "update cluster set state = case state when $1 then $2 else state end returning state"
+        return services._replace(state=await connection.fetchval(update, CREATING, state))
+
+
+async def _read_cluster(connection: Connection, database: Database, store: ObjectStore) -> Services | None:
+    if not await connection.fetchval("select true from pg_tables where (schemaname, tablename) = ('ottla', 'cluster')"):
+        return None
+    row = await connection.fetchrow("select * from ottla.cluster")
+    if row is None or row.get("format_version") is None:
+        raise ClusterError(f"the table ottla.cluster in {database.name} describes no cluster; use another database")
+    if row["format_version"] != FORMAT_VERSION:
+        raise ClusterError(
+            f"{database.name} has schema version {row['format_version']}, but this release supports version "
+            f"{FORMAT_VERSION}; upgrade Ottla"
+        )
+    return Services(database, store, row["id"], row["store_id"], row["state"])
+
+
+async def _read_marker(store: ObjectStore) -> bytes | None:
+    try:
+        return await store.get(MARKER_KEY)
+    except MissingObject:
+        return None
+
+
+def _marker(services: Services) -> bytes:
+    return json.dumps({"cluster_id": services.cluster_id, "store_id": services.store_id.hex}).encode()
+
+
+def _foreign_store(database: Database, store: ObjectStore) -> ClusterError:
+    return ClusterError(
+        f"{store.name} belongs to another cluster than {database.name}; use that cluster's database or another prefix"
+    )

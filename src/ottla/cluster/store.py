@@ -1,0 +1,168 @@
+"""The object store: an S3-compatible bucket or a shared folder."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from obstore.exceptions import AlreadyExistsError, BaseError
+from obstore.store import LocalStore, S3Store
+
+from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
+from ottla.storage.fs.files import LocalFileSystem
+
+PART_BYTES: Final = 8 << 20
+"""The part size of multipart uploads."""
+
+_S3_URL: Final = r"(?P<name>s3://(?P<bucket>[A-Za-z0-9._-]+)(?P<prefix>/[^?#@\s]*)?)(?:\?(?P<query>[^#@]*))?"
+_ENDPOINT: Final = r"https?://(?:\[[0-9a-fA-F:]+\]|[A-Za-z0-9._-]+)(?::(?P<port>[0-9]{1,5}))?(?:/[A-Za-z0-9._/-]*)?"
+_ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
+_HEADER_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
+_REASONS: Final = {
+    "NoSuchBucket": "the bucket does not exist",
+    "InvalidAccessKeyId": "the access key is unknown; check AWS_ACCESS_KEY_ID",
+    "SignatureDoesNotMatch": "the secret key is wrong; check AWS_SECRET_ACCESS_KEY",
+    "AccessDenied": "access denied; the credentials must allow reading, writing, listing and deleting",
+    "latest/api/token": "found no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    "redirect without LOCATION": "the bucket is in another region; check AWS_REGION",
+    "ConnectionRefused": "connection refused",
+    "dns error": "the host name cannot be resolved",
+    "InvalidCertificate": "the server's certificate is not trusted",
+    "TimedOut": "timed out",
+}
+"""Fragments of obstore's messages. These are never shown whole, because S3 echoes keys and tokens in its errors."""
+
+
+class StoredObject(NamedTuple):
+    key: str
+    size_bytes: int
+
+
+class ObjectStore:
+    """Immutable objects under one prefix. Every request raises `StoreError` if it fails."""
+
+    def __init__(self, url: str) -> None:
+        """Parse `s3://BUCKET/PREFIX[?endpoint=URL&region=NAME]` or `file:///PATH`. Raises `ClusterError`."""
+        self.requests: Counter[str] = Counter()
+        """The number of operations so far: `put`, `get`, `list` and `delete`."""
+        self._folder: Path | None = None
+        self._store: LocalStore | S3Store
+        if url.startswith("file:///"):
+            self.name = url
+            self._folder = Path(unquote(url.removeprefix("file://")))
+            if not self._folder.is_dir():  # not created here: a share that is not mounted must be noticed
+                raise ClusterError(f"ottla.cluster.store: the folder {str(self._folder)!r} does not exist")
+            self._store = LocalStore(self._folder)
+        elif match := re.fullmatch(_S3_URL, url):
+            self.name = match["name"]
+            self._store = _open_bucket(match["bucket"], match["prefix"] or "", dict(parse_qsl(match["query"] or "")))
+        else:
+            raise ClusterError(
+                "ottla.cluster.store is not a valid URL; expected s3://BUCKET/PREFIX or file:///PATH, with credentials "
+                "in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+            )
+
+    async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
+        """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
+        with self._request("put", key):
+            is_stream = not isinstance(data, bytes)
+            await self._store.put_async(key, data, use_multipart=is_stream, chunk_size=PART_BYTES, max_concurrency=2)
+            await self._sync(key)
+
+    async def put_if_absent(self, key: str, data: bytes) -> None:
+        """Store an object unless its key exists."""
+        with self._request("put", key), suppress(AlreadyExistsError):
+            await self._store.put_async(key, data, mode="create")
+            await self._sync(key)
+
+    async def get(self, key: str) -> bytes:
+        """Return a whole object. Raises `MissingObject`."""
+        with self._request("get", key):
+            return bytes(await (await self._store.get_async(key)).bytes_async())
+
+    async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
+        """Return part of an object. Raises `MissingObject`, or `CorruptData` if the object is too short."""
+        if not size_bytes:
+            return memoryview(b"")
+        with self._request("get", key):
+            data = memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
+        if len(data) != size_bytes:
+            raise CorruptData(f"{self.name}/{key} has {position + len(data)} bytes (expected {position + size_bytes})")
+        return data
+
+    async def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
+        """Yield the objects below a directory-like prefix, a page at a time."""
+        with self._request("list", prefix):
+            async for page in self._store.list(prefix, chunk_size=1000):
+                yield [StoredObject(found["path"], found["size"]) for found in page]
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """Delete objects. Missing ones are ignored."""
+        # A folder stops at the first missing file.
+        for batch in [keys] if self._folder is None and keys else [[key] for key in keys]:
+            with suppress(MissingObject), self._request("delete", batch[0]):
+                await self._store.delete_async(batch)
+
+    async def _sync(self, key: str) -> None:
+        if self._folder is not None:  # obstore does not sync the files that it writes
+            await asyncio.to_thread(_sync_path, self._folder, Path(key))
+
+    @contextmanager
+    def _request(self, operation: str, key: str) -> Iterator[None]:
+        self.requests[operation] += 1
+        try:
+            yield
+        except (BaseError, OSError) as error:
+            text = str(error)
+            if isinstance(error, FileNotFoundError) and operation in ("get", "delete") and "NoSuchBucket" not in text:
+                raise MissingObject(f"{self.name}/{key} does not exist") from None
+            reason = _describe(text) if self._folder is None else text.partition("\n")[0]
+            raise StoreError(f"cannot {operation} objects in {self.name}: {reason}") from None
+
+
+def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
+    """Validate what obstore would panic on, and create its client. It reads the AWS variables itself."""
+    if options.keys() - {"endpoint", "region"}:
+        raise ClusterError("ottla.cluster.store has an unknown parameter; expected only endpoint and region")
+    endpoint = options.get("endpoint") or next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "")
+    match = re.fullmatch(_ENDPOINT, endpoint)
+    if endpoint and (match is None or int(match["port"] or 0) > 0xFFFF):
+        raise ClusterError("the store's endpoint (AWS_ENDPOINT_URL) is not a valid URL; expected http(s)://HOST:PORT")
+    for name, value in [*options.items(), *((name, os.environ.get(name, "")) for name in _HEADER_VARIABLES)]:
+        if not re.fullmatch("[!-~]*", value):
+            raise ClusterError(f"the store's {name} contains white space or characters outside ASCII")
+    try:
+        return S3Store(
+            bucket,
+            prefix=prefix.strip("/") or None,
+            client_options={"allow_http": endpoint.startswith("http://"), "timeout": timedelta(seconds=20)},
+            retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},  # callers retry for longer
+            **options,
+        )
+    except (BaseError, ValueError):
+        raise ClusterError(
+            f"cannot use s3://{bucket}{prefix}: check the prefix, and that the AWS variables are complete and valid"
+        ) from None
+
+
+def _describe(message: str) -> str:
+    for fragment, reason in _REASONS.items():
+        if fragment in message:
+            return reason
+    found = re.search(r"<Code>(\w+)</Code>", message) or re.search(r"status code: (\d{3}[\w ]*)", message)
+    return f"the server responded with {found[1]}" if found else "the connection failed"
+
+
+def _sync_path(folder: Path, key: Path) -> None:
+    filesystem = LocalFileSystem()
+    filesystem.sync_file(str(folder / key))
+    for parent in key.parents:
+        filesystem.sync_directory(str(folder / parent))

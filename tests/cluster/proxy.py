@@ -1,0 +1,73 @@
+"""A loopback TCP proxy that puts faults between a broker and a test's own service."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import suppress
+
+
+class Proxy:
+    """Forwards to `target_port`, which may be changed. Clear `requests` or `responses` to hold that direction."""
+
+    def __init__(self, target_port):
+        self.target_port = target_port
+        self.is_down = False
+        self.requests, self.responses = threading.Event(), threading.Event()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port = self._listener.getsockname()[1]
+        self._sockets = set()
+        self.restore()
+
+    def __enter__(self):
+        threading.Thread(target=self._accept, daemon=True).start()
+        return self
+
+    def __exit__(self, *_):
+        _shut_down(self._listener)
+        self.cut()
+        self.restore()
+
+    def route(self, url):
+        """Return a database or store URL that leads through this proxy."""
+        return url.replace(f"127.0.0.1:{self.target_port}", f"127.0.0.1:{self.port}")
+
+    def cut(self):
+        """Close all connections, losing held bytes, and reject new ones until `restore`."""
+        self.is_down = True
+        for connection in list(self._sockets):
+            _shut_down(connection)
+
+    def restore(self):
+        self.is_down = False
+        self.requests.set()
+        self.responses.set()
+
+    def _accept(self):
+        with self._listener, suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=self._listener.accept()[:1], daemon=True).start()
+
+    def _serve(self, client):
+        with client, suppress(OSError), socket.create_connection(("127.0.0.1", self.target_port)) as server:
+            self._sockets.update((client, server))
+            if not self.is_down:
+                back = threading.Thread(target=_forward, args=(server, client, self.responses), daemon=True)
+                back.start()
+                _forward(client, server, self.requests)
+                back.join()
+            self._sockets.difference_update((client, server))
+
+
+def _forward(source, target, is_open):
+    with suppress(OSError):
+        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while data := source.recv(1 << 18):
+            is_open.wait()
+            target.sendall(data)
+    _shut_down(target)
+
+
+def _shut_down(connection):
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)

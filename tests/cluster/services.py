@@ -1,0 +1,192 @@
+"""PostgreSQL and SeaweedFS on free loopback ports, for tests, benchmarks and `make cluster`.
+
+Both are context managers that keep their data in a temporary directory and remove it on exit.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from uuid import uuid4
+
+WEED = Path(__file__).parents[2] / ".cache/seaweedfs/bin/weed"
+BUCKET, REGION, ACCESS_KEY, SECRET_KEY = "ottla", "us-east-1", "test-access-key", "test-secret-key"
+
+
+def free_ports(count):
+    """Return unused ports below the ephemeral range, so that no client takes one while its server restarts."""
+    ports = set()
+    while len(ports) < count:
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind(("127.0.0.1", random.SystemRandom().randrange(12000, 32000)))
+            ports.add(probe.getsockname()[1])
+    return list(ports)
+
+
+class Service:
+    user = None
+    stop_signal = signal.SIGKILL
+
+    def __init__(self):
+        self.directory = Path(tempfile.mkdtemp(prefix=f"ottla-{type(self).__name__.lower()}-"))
+        self.process = None
+        if self.user:
+            shutil.chown(self.directory, self.user)
+
+    def __enter__(self):
+        try:
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        self.stop()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    def stop(self):
+        """Stop as in a crash. `start` recovers the data on the same port."""
+        if self.process is not None:
+            self.process.send_signal(self.stop_signal)
+            self.process.wait()
+            self.process = None
+
+    def _run(self, *command, check=True):
+        done = subprocess.run(command, user=self.user, cwd=self.directory, capture_output=True, text=True, check=False)
+        if check and done.returncode:
+            raise RuntimeError(f"{command[0]} failed: {done.stderr}")
+        return done
+
+    def _launch(self, command, is_ready):
+        log = self.directory / "log"
+        with log.open("ab") as output:
+            self.process = subprocess.Popen(command, user=self.user, cwd=self.directory, stdout=output, stderr=output)
+        deadline = time.monotonic() + 90
+        while not is_ready():
+            if self.process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"{command[0]} did not start:\n{log.read_text()[-2000:]}")
+            time.sleep(0.2)
+
+
+class Postgres(Service):
+    """A server, or with `primary` its standby. Without `fsync` it survives its own crash but not the machine's."""
+
+    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root
+    stop_signal = signal.SIGQUIT
+
+    def __init__(self, *, primary=None, fsync=False):
+        super().__init__()
+        (self.port,) = free_ports(1)
+        self._primary, self._fsync = primary, fsync
+        self.login = ["-h", "127.0.0.1", "-p", str(self.port), "-U", "ottla"]
+
+    def start(self):
+        data = self.directory / "data"
+        if not data.exists() and self._primary:
+            self._run(_program("pg_basebackup"), *self._primary.login, "-D", data, "-R", "-c", "fast", "--no-sync")
+        elif not data.exists():
+            self._run(_program("initdb"), "-D", data, "-U", "ottla", "-A", "trust", "--no-sync", "--no-locale")
+        options = ["-h", "127.0.0.1", "-p", str(self.port), "-k", "", "-c", f"fsync={self._fsync}"]
+        self._launch(
+            [_program("postgres"), "-D", data, *options],
+            lambda: not self._run(_program("pg_isready"), *self.login, "-d", "postgres", check=False).returncode,
+        )
+
+    def sql(self, statement, database="postgres"):
+        """Run a statement in a database, given by name or URL, and return its output."""
+        return self._run(_program("psql"), *self.login, "-XAtq", "-d", database, "-c", statement).stdout.strip()
+
+    def create_database(self):
+        """Return the URL of a new, empty database."""
+        name = f"ottla_{uuid4().hex[:12]}"
+        self.sql(f"create database {name}")
+        return f"postgresql://ottla@127.0.0.1:{self.port}/{name}"
+
+    def drop_database(self, url):
+        self.sql(f"drop database {url.rpartition('/')[2]} with (force)")
+
+    def require_standby(self):
+        """Make commits wait for the standby, which must be running."""
+        self.sql("alter system set synchronous_standby_names = '*'")
+        self.sql("select pg_reload_conf()")
+        while self.sql("select sync_state from pg_stat_replication") != "sync":
+            time.sleep(0.05)
+
+    def promote(self):
+        assert self.sql("select pg_promote()") == "t"
+
+
+class SeaweedFS(Service):
+    """An S3 server with one bucket. Processes that use it need `environment`."""
+
+    _PORTS = tuple(f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc"))
+
+    def __init__(self):
+        super().__init__()
+        self._ports = free_ports(len(self._PORTS))
+        self.port = self._ports[0]
+        self.endpoint = f"http://127.0.0.1:{self.port}"
+        self.environment = {
+            "AWS_ENDPOINT_URL": self.endpoint,
+            "AWS_REGION": REGION,
+            "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
+        }
+
+    def start(self):
+        weed = WEED if WEED.exists() else shutil.which("weed")
+        if weed is None:
+            raise RuntimeError("SeaweedFS is not installed; run `make .cache/seaweedfs/bin/weed`")
+        credentials = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
+        identity = {"name": "test", "credentials": credentials, "actions": ["Admin", "Read", "Write", "List"]}
+        (self.directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        options = {
+            **dict(zip(self._PORTS, self._ports, strict=True)),
+            "dir": self.directory,
+            "ip": "127.0.0.1",
+            "ip.bind": "127.0.0.1",
+            "master.telemetry": "false",
+            "master.peers": "none",
+            "master.volumeSizeLimitMB": 1024,
+            "volume.max": 64,
+            "volume.preStopSeconds": 0,
+            "filer.localSocket": self.directory / "filer.sock",
+            "s3.port.iceberg": 0,
+            "s3.localSocket": self.directory / "s3.sock",
+            "s3.config": self.directory / "s3.json",
+        }
+        flags = [f"-{name}={value}" for name, value in options.items()]
+        self._launch([weed, "-logtostderr", "server", "-filer", "-s3", *flags], self._is_writable)
+
+    def stop(self):
+        super().stop()
+        for port in self._ports:  # a killed server leaves its sockets behind
+            for path in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+                path.unlink(missing_ok=True)
+
+    def create_store(self):
+        """Return the URL of a new, empty prefix."""
+        return f"s3://{BUCKET}/{uuid4().hex[:12]}?endpoint={self.endpoint}&region={REGION}"
+
+    def _is_writable(self):
+        signed = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "-u", f"{ACCESS_KEY}:{SECRET_KEY}"]
+        put = ["curl", "--noproxy", "*", "-sf", "-m", "20", "-X", "PUT", *signed]
+        self._run(*put, f"{self.endpoint}/{BUCKET}", check=False)
+        return not self._run(*put, f"{self.endpoint}/{BUCKET}/ready", check=False).returncode
+
+
+def _program(name):
+    found = max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), default=None) or shutil.which(name)
+    if found is None:
+        raise RuntimeError(f"PostgreSQL's {name} is not installed; on Debian run `apt-get install postgresql`")
+    return found

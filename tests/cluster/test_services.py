@@ -1,0 +1,134 @@
+"""Opening a cluster: creation, and one clear line without secrets for every wrong setting."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from ottla.cluster.database import Database
+from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject
+from ottla.cluster.services import MARKER_KEY, open_services
+from ottla.cluster.store import ObjectStore
+from tests.cluster.services import SECRET_KEY, free_ports
+
+
+def refusal(database_url, store_url, **options):
+    with pytest.raises(ClusterError) as raised:
+        asyncio.run(open_services(database_url, store_url, **options))
+    message = str(raised.value)
+    assert not any(secret in message for secret in ("\n", "hunter", SECRET_KEY))
+    return message
+
+
+async def keys(store_url):
+    return [found.key async for page in ObjectStore(store_url).list("") for found in page]
+
+
+def has_schema(postgres, database_url):
+    return bool(postgres.sql("select 1 from pg_namespace where nspname = 'ottla'", database_url))
+
+
+def test_brokers_that_start_together_create_one_cluster(database_url, store_url):
+    async def start():
+        return await asyncio.gather(*(open_services(database_url, store_url) for _ in range(5)))
+
+    assert len({(one.cluster_id, one.store_id, one.state) for one in asyncio.run(start())}) == 1
+    assert asyncio.run(keys(store_url)) == [MARKER_KEY]
+
+
+def test_an_interrupted_creation_is_finished(postgres, database_url, store_url):
+    first = asyncio.run(open_services(database_url, store_url))
+    postgres.sql("update ottla.cluster set state = 'creating'", database_url)
+    asyncio.run(first.store.delete([MARKER_KEY]))
+    second = asyncio.run(open_services(database_url, store_url))
+    assert (second.cluster_id, second.state) == (first.cluster_id, "active")
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("mysql://ottla:hunter2@127.0.0.1:{port}/x", "not a valid URL"),
+        ("postgresql://ottla:hunter/2@127.0.0.1:{port}/x", "percent-encoded"),
+        ("postgresql://ottla@127.0.0.1:{port}/x?hunter2", "not a valid URL"),
+        ("postgresql://ottla:hunter2@127.0.0.1:{closed}/x", "connection refused"),
+        ("postgresql://ottla@127.0.0.1:{port}/x?password=hunter2", 'database "x" does not exist'),
+        ("postgresql://eve:hunter2@127.0.0.1:{port}/postgres", 'role "eve" does not exist'),
+    ],
+)
+def test_a_wrong_database_changes_nothing(postgres, store_url, url, expected):
+    assert expected in refusal(url.format(port=postgres.port, closed=free_ports(1)[0]), store_url)
+    assert asyncio.run(keys(store_url)) == []
+
+
+def test_a_wrong_store_changes_nothing(postgres, seaweedfs, database_url, store_url, monkeypatch, tmp_path):
+    assert "bucket does not exist" in refusal(database_url, store_url.replace("//ottla/", "//absent/"))
+    assert "not a valid URL" in refusal(database_url, store_url.replace("s3://", "s3://key:hunter2@"))
+    assert "unknown parameter" in refusal(database_url, store_url + "&secret=hunter2")
+    assert "endpoint" in refusal(database_url, store_url.replace("http://", ""))
+    assert "refused" in refusal(database_url, store_url.replace(f":{seaweedfs.port}", f":{free_ports(1)[0]}"))
+    assert "does not exist" in refusal(database_url, (tmp_path / "unmounted").as_uri())
+    for name, value in [("SECRET_ACCESS_KEY", "hunter2"), ("ACCESS_KEY_ID", "hunter2"), ("ACCESS_KEY_ID", "hunter\n")]:
+        monkeypatch.setenv(f"AWS_{name}", value)
+        assert name in refusal(database_url, store_url)
+    assert not has_schema(postgres, database_url)
+
+
+def test_the_database_and_the_store_must_belong_together(postgres, seaweedfs, database_url, store_url):
+    asyncio.run(open_services(database_url, store_url, cluster_id="same"))
+    other_database, other_store = postgres.create_database(), seaweedfs.create_store()
+    assert "another cluster" in refusal(other_database, store_url)
+    assert "is not the store of cluster same" in refusal(database_url, other_store)
+    assert "contains no Ottla cluster" in refusal(other_database, other_store, create_as=None)
+    assert not has_schema(postgres, other_database) and asyncio.run(keys(other_store)) == []
+    asyncio.run(open_services(other_database, other_store, cluster_id="same"))
+    assert "another cluster" in refusal(database_url, other_store)
+    assert "belongs to cluster same" in refusal(database_url, store_url, cluster_id="other")
+
+
+def test_a_newer_schema_is_refused(postgres, database_url, store_url):
+    asyncio.run(open_services(database_url, store_url))
+    postgres.sql("update ottla.cluster set format_version = 99", database_url)
+    assert "schema version 99" in refusal(database_url, store_url)
+
+
+@pytest.mark.parametrize(
+    ("statement", "timeout", "expected"),
+    [("select pg_sleep(5)", 0.05, "no response"), ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure")],
+)
+def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(database_url, statement, timeout, expected):
+    async def scenario():
+        session = Database(database_url).session()
+        with pytest.raises(DatabaseError, match=expected):
+            async with session.use(timeout) as connection:
+                await connection.execute(statement)
+        async with session.use() as connection:
+            assert await connection.fetchval("select 1") == 1
+        session.close()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_folder", [False, True])
+def test_buckets_and_folders_behave_alike(store_url, tmp_path, is_folder):
+    url = tmp_path.as_uri() if is_folder else store_url
+
+    async def parts():
+        for _ in range(3):
+            yield b"ab" * (2 << 20)
+
+    async def scenario():
+        store = ObjectStore(url)
+        await store.put("a/large", parts())
+        await store.put("a/small", b"first")
+        await store.put_if_absent("a/small", b"second")
+        assert await store.get("a/small") == b"first"
+        assert await store.get_range("a/large", (12 << 20) - 3, 3) == b"bab"
+        with pytest.raises(CorruptData):
+            await store.get_range("a/small", 2, 10)
+        await store.delete(["a/absent", "a/large"])
+        with pytest.raises(MissingObject):
+            await store.get_range("a/large", 0, 1)
+        assert await keys(url) == ["a/small"]
+
+    asyncio.run(scenario())
