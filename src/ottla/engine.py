@@ -86,6 +86,14 @@ class Ticket:
                 callback()
 
 
+class Pending(Exception):
+    """An operation needs remote storage first. Repeat the call when `ticket` is durable, or report its error."""
+
+    def __init__(self, ticket: Ticket) -> None:
+        super().__init__()
+        self.ticket = ticket
+
+
 class FileSpan(Protocol):
     """A leased byte range of a segment file. The file stays open until `release`, even if it is deleted."""
 
@@ -309,7 +317,11 @@ class RecordLog(Protocol):
     ) -> Sequence[AbortedTransaction]: ...
 
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
-        """Find the first record at or after a timestamp. Also accepts the special timestamps in `ottla.model`."""
+        """Find the first record at or after a timestamp. Also accepts the special timestamps in `ottla.model`.
+
+        Raises:
+            Pending: Data must be loaded first.
+        """
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset: ...
 
@@ -317,7 +329,12 @@ class RecordLog(Protocol):
         """Return the latest leader epoch in the log, or None if nothing was ever appended."""
 
     def delete_records(self, partition: TopicPartition, before_offset: int) -> int:
-        """Advance the log start offset and return it. Raises `OffsetOutOfRange` above the high watermark."""
+        """Advance the log start offset and return it.
+
+        Raises:
+            OffsetOutOfRange: `before_offset` is above the high watermark.
+            Pending: The new offset must be committed first.
+        """
 
     def truncate_to(self, partition: TopicPartition, offset: int) -> None: ...
 
@@ -334,6 +351,26 @@ class RecordLog(Protocol):
 
         Fetch sessions rely on this: they do not read an idle partition again until it is reported.
         """
+
+
+class SharedLog(RecordLog, Protocol):
+    """Logs in storage that several brokers share.
+
+    `create`, `configure` and `delete` only track which partitions exist. Access to records raises `NotLeaderOrFollower`
+    except between the completion of `lead` and the call of `resign`.
+    """
+
+    def lead(self, partition: TopicPartition, leader_epoch: int) -> Ticket:
+        """Load a partition that was assigned to this broker. Outages delay the ticket.
+
+        It fails with `NotLeaderOrFollower` if the partition is lost meanwhile, or `KafkaStorageError` if it is corrupt.
+        """
+
+    def resign(self, partition: TopicPartition) -> Ticket:
+        """Stop serving a partition. The ticket completes once this broker will commit nothing more to it."""
+
+    def backpressure(self) -> Ticket | None:
+        """Return a ticket that producers must wait for while too much is uncommitted, otherwise None."""
 
 
 class LogDirectories(Protocol):
