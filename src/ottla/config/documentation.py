@@ -681,6 +681,16 @@ BROKER: Final[Mapping[str, str]] = {
     "ottla.scram.initial.users": (
         "SCRAM users to create at startup if there are none, such as `SCRAM-SHA-512=[name=admin,password=secret]`."
     ),
+    "ottla.cluster.cache.bytes": "Disk space for old data that a cluster broker has read from the store.",
+    "ottla.cluster.database": "Makes the broker part of a cluster: `postgresql://USER:PASSWORD@HOST:PORT/DATABASE`.",
+    "ottla.cluster.delete.delay.ms": (
+        "How long unreferenced objects stay in a cluster's store. Set it on all brokers to at least the age of the "
+        "oldest database backup that you may restore."
+    ),
+    "ottla.cluster.store": (
+        "The cluster's object store: `s3://BUCKET/PREFIX`, configured by the AWS variables or `?endpoint=&region=`, or "
+        "`file:///PATH` for a shared folder."
+    ),
     "ottla.cluster.id": (
         "The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails if the "
         "directories belong to another cluster."
