@@ -37,6 +37,8 @@ WORDS: Final = {
     "groups reset": ("left", "--to", "start", "--topic", "orders"),
     "groups forget": ("left", "--topic", "orders"),
     "groups delete": ("left", "nope"),
+    "transactions describe": ("loader",),
+    "transactions abort": ("loader", "--force"),
     "configs get": ("broker", "1", "--all"),
     "configs set": ("topic", "orders", "retention.ms=100000001"),
     "configs unset": ("topic", "orders", "retention.ms"),
@@ -95,6 +97,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
         with sync.Admin(address) as admin:
             admin.create_topic("orders", partitions=2)
             admin.create_topic("load")
+            admin.call(lambda it: it.transactions.fence("loader"))
         with sync.Producer(address) as producer:
             producer.send("orders", b"tea", key=b"ann", headers=[("h", b"\xff"), ("n", None)])
             producer.send("orders", None, key=b"\xff")

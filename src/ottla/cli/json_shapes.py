@@ -127,6 +127,21 @@ SHAPES: Final[dict[str, Shape]] = {
     "groups reset": [{**PLACE, "committed_offset": "number?", "new_offset": "number", "error": "text?"}],
     "groups forget": OUTCOMES,
     "groups delete": OUTCOMES,
+    "transactions list": [
+        {"transactional_id": "text", "state": "text", "producer_id": "number", "coordinator_id": "number"}
+    ],
+    "transactions describe": [
+        {
+            "transactional_id": "text",
+            "state": "text",
+            "producer_id": "number",
+            "producer_epoch": "number",
+            "timeout_ms": "number",
+            "start_time_ms": "number?",
+            "partitions": [PLACE],
+        }
+    ],
+    "transactions abort": OUTCOMES,
     "configs get": [
         {
             "name": "text",

@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "groups": Entry(
         "ottla.cli.commands.groups", "groups", "Show groups, members and lag; reset offsets; delete groups."
     ),
+    "transactions": Entry("ottla.cli.commands.transactions", "transactions", "List, describe and abort transactions."),
     "configs": Entry(
         "ottla.cli.commands.configs", "configs", "Get, set and unset settings of topics, brokers and groups."
     ),

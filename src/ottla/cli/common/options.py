@@ -283,13 +283,13 @@ def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int
     return client_properties().cluster_settings(defaults)
 
 
-def producer_settings(**defaults: Any) -> ProducerSettings:
+def producer_settings(*, allow_transactions: bool = False, **defaults: Any) -> ProducerSettings:
     """Return the running command's producer settings: its flags, then its properties, then `defaults`."""
     from ottla.cli.common.client_config import client_properties
     from ottla.client.producer.producer import ProducerSettings
 
     properties = client_properties(**_PRODUCER_FLAGS)
-    if properties.get("transactional.id"):
+    if properties.get("transactional.id") and not allow_transactions:
         raise click.UsageError("this command does not use transactions; override with -X transactional.id=")
     return properties.producer_settings(ProducerSettings(**{"max_request_size": MAX_REQUEST_BYTES, **defaults}))
 

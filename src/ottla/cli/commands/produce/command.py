@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
+from dataclasses import replace
 
 import click
 
@@ -30,7 +32,7 @@ from ottla.cli.common.output import (
     say,
     say_error,
 )
-from ottla.client.producer.producer import Producer
+from ottla.client.producer.producer import ACKS, Producer
 from ottla.errors import KafkaError, MessageTooLarge
 
 
@@ -40,6 +42,7 @@ from ottla.errors import KafkaError, MessageTooLarge
         "ottla produce orders orders.txt --key-separator : --header source=shop",
         "ottla consume orders --until end --json | ottla produce payments --input json",
         "ottla produce orders --input whole picture.png --key picture --json",
+        "ottla produce orders orders.txt --transactional-id loader",
     )
 )
 @click.argument("topic")
@@ -59,6 +62,8 @@ from ottla.errors import KafkaError, MessageTooLarge
     help="One record per line, per JSON line as printed by `ottla consume --json`, or per whole FILE.",
 )
 @click.option("--keep-partition", is_flag=True, help="Send each JSON record to the partition that it names.")
+@click.option("--transactional", is_flag=True, help="Write all input in one transaction: entirely or not at all.")
+@click.option("--transactional-id", metavar="ID", help="Like --transactional, and fence earlier runs with this ID.")
 @delimiter_option
 @encoding_option
 @producer_options
@@ -75,6 +80,8 @@ def produce(
     null: str | None,
     form: str,
     keep_partition: bool,
+    transactional: bool,
+    transactional_id: str | None,
     delimiter: bytes,
     encoding: str | None,
     quiet: bool,
@@ -105,15 +112,22 @@ def produce(
         delimiter=delimiter,
         encoding=encoding,
     )
-    settings = producer_settings()
+    settings = producer_settings(
+        allow_transactions=True, transactional_id=f"ottla-produce-{os.urandom(8).hex()}" if transactional else None
+    )
+    if transactional_id is not None:
+        settings = replace(settings, transactional_id=transactional_id)
+    is_atomic = transactional or settings.transactional_id is not None
+    if is_atomic and not (settings.transactional_id and settings.enable_idempotence and ACKS[settings.acks] == -1):
+        raise click.UsageError("a transaction requires a non-empty id, --acks all and enable.idempotence=true")
 
     async def work() -> int:
         sender = TopicSender(bootstrap, topic, settings)
-        report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet)
+        report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:
                 records = reader.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
-                problem = await sender.send_all(records)
+                problem = await (sender.send_atomically if is_atomic else sender.send_all)(records)
         except asyncio.CancelledError:
             report.show(is_interrupted=True)
             raise
@@ -133,7 +147,8 @@ def _unescaped(text: str) -> bytes:
 class Report:
     """The final summary, as a line on stderr or as JSON on stdout."""
 
-    def __init__(self, producer: Producer, topic: str, *, as_json: bool, is_quiet: bool) -> None:
+    def __init__(self, producer: Producer, topic: str, *, as_json: bool, is_quiet: bool, is_atomic: bool) -> None:
+        self._is_atomic = is_atomic
         self._producer = producer
         self._topic = topic
         self._as_json = as_json
@@ -144,22 +159,27 @@ class Report:
         """Print the summary and the error, if any. --quiet suppresses only a successful summary."""
         producer = self._producer
         seconds = time.monotonic() - self._started
-        rate = producer.delivered_count / seconds if seconds > 0 else 0.0
+        is_uncommitted = self._is_atomic and (problem is not None or is_interrupted)
+        count = 0 if is_uncommitted else producer.delivered_count
+        failed_count = producer.failed_count + producer.delivered_count - count
+        rate = count / seconds if seconds > 0 else 0.0
         if self._as_json:
-            print_json(self._document(seconds, rate, problem))
+            print_json(self._document(count, failed_count, seconds, rate, problem))
         elif not self._is_quiet or problem is not None or is_interrupted:
-            failed = f", {producer.failed_count:,} failed" if producer.failed_count else ""
-            say(f"{count_text(producer.delivered_count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
+            failed = f", {failed_count:,} failed" if failed_count else ""
+            say(f"{count_text(count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
         if problem is not None:
             say_error(describe_error(problem) if isinstance(problem, KafkaError) else str(problem))
 
-    def _document(self, seconds: float, rate: float, problem: Exception | None) -> dict[str, object]:
-        written = sorted(self._producer.written.items())
+    def _document(
+        self, count: int, failed_count: int, seconds: float, rate: float, problem: Exception | None
+    ) -> dict[str, object]:
+        written = sorted(self._producer.written.items()) if count else []
         return {
             "topic": self._topic,
-            "records": self._producer.delivered_count,
+            "records": count,
             # An oversized record may be refused before it reaches the producer.
-            "failed": self._producer.failed_count or int(isinstance(problem, MessageTooLarge)),
+            "failed": failed_count or int(isinstance(problem, MessageTooLarge)),
             "bytes": sum(totals.size_bytes for _, totals in written),
             "seconds": round(seconds, 6),
             "records_per_second": round(rate),

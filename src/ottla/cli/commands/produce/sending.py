@@ -12,9 +12,19 @@ from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
 from ottla.cli.common.output import Refused, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
+from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.clock import SystemClock
-from ottla.errors import InvalidRecord, InvalidTimestamp, KafkaError, MessageTooLarge, UnknownTopicOrPartition
+from ottla.errors import (
+    InvalidProducerEpoch,
+    InvalidRecord,
+    InvalidTimestamp,
+    InvalidTxnState,
+    KafkaError,
+    MessageTooLarge,
+    ProducerFenced,
+    UnknownTopicOrPartition,
+)
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.record import Headers
 
@@ -22,6 +32,7 @@ AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
 """After a stop signal, flushing is abandoned when nothing was delivered for this long."""
 
+_ABORTED: Final = "the transaction was aborted and no record was committed"
 _MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
 _MAX_HEADER_OVERHEAD_BYTES: Final = 10
 _TOPIC_DEFAULTS: Final = {
@@ -128,6 +139,35 @@ class TopicSender:
             await self._drain()
             raise
         return problem
+
+    async def send_atomically(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+        """Deliver all records in one transaction. A failure, which is returned, or cancellation aborts it."""
+        is_committing = False
+        try:
+            async with self.producer.transaction():
+                try:
+                    problem = await self._send_chunks(chunks)
+                finally:
+                    if self._sending is not None:
+                        self._sending.cancel()
+                if problem is not None:
+                    raise problem
+                await self.producer.flush()
+                is_committing = True
+        except CommitOutcomeUnknown as error:
+            return error
+        except (ProducerFenced, InvalidProducerEpoch, InvalidTxnState) as error:
+            timeout_ms = self._settings.transaction_timeout_ms
+            warn(f"{_ABORTED}; it exceeded -X transaction.timeout.ms={timeout_ms}, or another client fenced its id")
+            return error
+        except (Refused, KafkaError) as error:
+            warn(_ABORTED)
+            return error
+        except asyncio.CancelledError:
+            check = f"ottla transactions describe {self._settings.transactional_id}"
+            warn(f"the transaction may or may not be committed; see: {check}" if is_committing else _ABORTED)
+            raise
+        return None
 
     async def _send_chunks(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
         try:

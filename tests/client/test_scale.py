@@ -1,0 +1,105 @@
+"""Many topics, brokers without topic ids, and a broker that stops reading."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import Admin, Consumer, Producer
+from ottla.client.admin import NewTopic
+from ottla.client.cluster import Cluster
+from ottla.client.connection import Connection
+from ottla.client.consumer.fetcher import Fetcher
+from ottla.client.errors import BufferFull
+from ottla.protocol.apis import ApiKey
+from ottla.testing.cluster import running_broker
+from tests.client.scripted import TOPIC, ScriptedCluster
+from tests.client.scripted_producer import a_producer
+
+KAFKA_2_7 = {
+    ApiKey.METADATA: 9,
+    ApiKey.PRODUCE: 8,
+    ApiKey.FETCH: 12,
+    ApiKey.OFFSET_COMMIT: 8,
+    ApiKey.OFFSET_FETCH: 7,
+    ApiKey.FIND_COORDINATOR: 3,
+    ApiKey.LIST_OFFSETS: 5,
+}
+KAFKA_2_1 = {
+    ApiKey.METADATA: 7,
+    ApiKey.PRODUCE: 7,
+    ApiKey.FETCH: 10,
+    ApiKey.OFFSET_COMMIT: 6,
+    ApiKey.OFFSET_FETCH: 5,
+    ApiKey.FIND_COORDINATOR: 2,
+    ApiKey.LIST_OFFSETS: 4,
+    ApiKey.JOIN_GROUP: 3,
+    ApiKey.SYNC_GROUP: 2,
+    ApiKey.LEAVE_GROUP: 2,
+    ApiKey.INIT_PRODUCER_ID: 1,
+}
+
+
+async def round_trip(names, *, subscribes):
+    async with running_broker({"group.initial.rebalance.delay.ms": "0"}) as running:
+        async with Admin(running.address) as admin:
+            await admin.create_topics([NewTopic(name, 1) for name in names])
+        async with Producer(running.address) as producer:
+            for name in names:
+                await producer.partitions_of(name)
+            for name in names:
+                await producer.send(name, name)
+        async with Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
+            await (consumer.subscribe if subscribes else consumer.assign_topics)(*names)
+            found = {}
+            for _ in names:
+                record = await consumer.next_record(30_000)
+                found[record.topic] = record.value.decode()
+                await asyncio.sleep(0)
+            assert found == {name: name for name in names}
+            await consumer.commit()
+            committed = await consumer.committed(*consumer.assignment)
+            assert {partition.topic: one.offset for partition, one in committed.items()} == dict.fromkeys(names, 1)
+
+
+@pytest.mark.parametrize("versions", [KAFKA_2_7, KAFKA_2_1])
+def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
+    learn_versions = Connection.learn_versions
+
+    async def learn_old_versions(connection):
+        await learn_versions(connection)
+        connection.versions.update({key: (0, version) for key, version in versions.items()})
+
+    monkeypatch.setattr(Connection, "learn_versions", learn_old_versions)
+    asyncio.run(round_trip(["a", "b", "c"], subscribes=True))
+
+
+@pytest.mark.parametrize("subscribes", [False, True])
+def test_work_is_linear_in_the_number_of_topics(monkeypatch, subscribes):
+    topics, scans = [], []
+    update, kick = Cluster.update, Fetcher.kick
+    monkeypatch.setattr(
+        Cluster, "update", lambda self, response: topics.extend(response.topics) or update(self, response)
+    )
+    monkeypatch.setattr(Fetcher, "kick", lambda self: scans.append(self) or kick(self))
+    asyncio.run(round_trip([f"t{number}" for number in range(100)], subscribes=subscribes))
+    assert len(topics) <= 500
+    assert len(scans) <= 30
+
+
+def test_acks_0_blocks_when_the_broker_stops_reading():
+    cluster = ScriptedCluster()
+
+    async def work():
+        producer = a_producer(acks=0, buffer_memory=1 << 20, max_block_ms=100)
+        await producer.send_and_wait(TOPIC, b"first")
+        unread = bytearray()
+        for wire in cluster.brokers[1].wires:
+            wire.write, wire.get_write_buffer_size = unread.extend, unread.__len__
+        for _ in range(10):
+            await producer.send(TOPIC, bytes(100_000))
+        with pytest.raises(BufferFull):
+            await producer.send(TOPIC, bytes(100_000))
+        await asyncio.wait_for(producer.abandon(), 0.1)
+        assert (producer.delivered_count, producer.failed_count) == (1, 10)
+
+    cluster.run(work)

@@ -1,0 +1,210 @@
+"""Our client and commands on a real three-broker Apache Kafka, with a reassignment and a killed broker."""
+
+import asyncio
+import json
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from benchmarks.processes import find_free_port
+from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
+from ottla.client.admin import NewTopic
+from ottla.errors import GroupIdNotFound
+from tests.client.producer import test_transactions
+from tests.interop.brokers import KAFKA_HOME, OTTLA, BrokerProcess, is_open
+
+pytestmark = pytest.mark.timeout(400)
+
+VICTIM = 3
+JVM = {"KAFKA_HEAP_OPTS": "-Xmx384m", "JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"}
+PROPERTIES = """
+node.id={node_id}
+process.roles={roles}
+listeners={listeners}
+log.dirs={data}
+controller.quorum.voters=1@127.0.0.1:{controller_port}
+controller.listener.names=CONTROLLER
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+offsets.topic.num.partitions=1
+transaction.state.log.num.partitions=1
+default.replication.factor=3
+auto.leader.rebalance.enable=false
+group.initial.rebalance.delay.ms=0
+log.cleaner.dedupe.buffer.size=2097152
+"""
+
+
+class KafkaNode(BrokerProcess):
+    """A broker of the cluster. Node 1 is also its controller."""
+
+    def __init__(self, folder, node_id, controller_port):
+        super().__init__(folder)
+        self.address = f"127.0.0.1:{controller_port + node_id}"
+        roles, listeners = "broker", f"PLAINTEXT://{self.address}"
+        if node_id == 1:
+            roles, listeners = "broker,controller", f"{listeners},CONTROLLER://127.0.0.1:{controller_port}"
+        self._properties = folder / "server.properties"
+        self._properties.write_text(
+            PROPERTIES.format(
+                node_id=node_id, roles=roles, listeners=listeners, data=self.data, controller_port=controller_port
+            )
+        )
+
+    def start(self):
+        command = [
+            KAFKA_HOME / "bin/kafka-storage.sh",
+            "format",
+            "-g",
+            "-t",
+            "MkU3OEVBNTcwNTJENDM2Qg",
+            "-c",
+            self._properties,
+        ]
+        subprocess.run(command, check=True, env={**os.environ, **JVM})
+        super().start()
+
+    def command(self):
+        return [
+            "env",
+            *map("=".join, JVM.items()),
+            str(KAFKA_HOME / "bin/kafka-server-start.sh"),
+            str(self._properties),
+        ]
+
+    def is_ready(self, printed):
+        return is_open("127.0.0.1", int(self.address.split(":")[1]))
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    port = find_free_port(4)
+    nodes = {node_id: KafkaNode(tmp_path_factory.mktemp("kafka"), node_id, port) for node_id in (1, 2, 3)}
+    try:
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(KafkaNode.start, nodes.values()))
+        yield nodes
+    finally:
+        for node in nodes.values():
+            if node._process is not None:
+                node.kill()
+
+
+@pytest.fixture(scope="module")
+def address(nodes):
+    return ",".join(node.address for node in reversed(nodes.values()))
+
+
+async def move(address, partition, replicas):
+    """Reassign a partition and wait until its first replica leads it."""
+    async with Admin(address) as admin, asyncio.timeout(60):
+        assert await admin.replicas.reassign({partition: replicas}) == {partition: None}
+        while (await admin.describe_topic(partition.topic)).partitions[0].leader != replicas[0]:
+            await admin.replicas.elect_leaders([partition])
+            await asyncio.sleep(0.1)
+
+
+async def ottla(address, *words, stdin=b""):
+    done = await asyncio.to_thread(
+        subprocess.run, [OTTLA, *words, "-b", address], input=stdin, capture_output=True, timeout=150
+    )
+    assert done.returncode == 0, (words, done.stderr)
+    return done.stdout
+
+
+def test_describing_a_group_waits_for_the_first_coordinator(address):
+    async def work():
+        async with Admin(address) as admin:
+            assert isinstance((await admin.groups.describe(["new"]))["new"], GroupIdNotFound)
+
+    asyncio.run(work())
+
+
+def test_admin_calls_follow_a_reassignment(address):
+    async def work():
+        partition = TopicPartition("moved", 0)
+        async with Admin(address) as admin, Producer(address) as producer:
+            await admin.create_topics([NewTopic("moved", assignments={0: [1]})])
+            for value in "abc":
+                await producer.send_and_wait("moved", value)
+            assert await admin.delete_records({partition: 1}) == {partition: 1}
+            await move(address, partition, [2])
+            assert await admin.delete_records({partition: 2}) == {partition: 2}
+            await move(address, partition, [3])
+            assert [one.last_sequence for one in (await admin.replicas.producers([partition]))[partition]] == [2]
+
+    asyncio.run(work())
+
+
+class TestTransactionsOnKafka(test_transactions.TestTransactions):
+    pass
+
+
+def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(nodes, address):
+    """Runs last, since the broker stays down."""
+    partition = TopicPartition("failover", 0)
+    values = [b"%d" % number for number in range(20)]
+
+    def member(protocol):
+        group = GroupSettings(group_id=protocol, group_protocol=protocol)
+        return Consumer(
+            address, group=group, auto_offset_reset="earliest", isolation_level=IsolationLevel.READ_COMMITTED
+        )
+
+    async def read(consumer):
+        found = [(await consumer.next_record(90_000)).value for _ in range(10)]
+        await consumer.commit()
+        return found
+
+    async def write(producer, some):
+        for value in some:
+            await producer.send_and_wait("failover", value)
+        await producer.commit_transaction()
+
+    async def work():
+        async with (
+            Admin(address) as admin,
+            Producer(address, settings=ProducerSettings(transactional_id="failover")) as producer,
+            member("classic") as classic,
+            member("consumer") as modern,
+        ):
+            await admin.create_topics(
+                [NewTopic(name, assignments={0: [VICTIM, 1, 2]}) for name in ("failover", "lines")]
+            )
+            await admin.groups.describe(["classic"])
+            for topic in ("__consumer_offsets", "__transaction_state"):
+                await move(address, TopicPartition(topic, 0), [VICTIM, 1, 2])
+            await producer.begin_transaction()
+            await write(producer, values[:10])
+            for consumer in (classic, modern):
+                await consumer.subscribe("failover")
+                assert await read(consumer) == values[:10]
+            command = [OTTLA, "consume", "failover", "--from", "start", "-n", "20", "-b", address]
+            with subprocess.Popen(command, stdout=subprocess.PIPE) as following:
+                try:
+                    first = await asyncio.to_thread(following.stdout.readline)
+                    await producer.begin_transaction()
+                    await producer.send_and_wait("failover", values[10])
+                    nodes[VICTIM].kill()
+                    *reads, groups, trimmed, described, _, _, _ = await asyncio.gather(
+                        read(classic),
+                        read(modern),
+                        admin.groups.list_groups(),
+                        admin.delete_records({partition: 1}),
+                        ottla(address, "groups", "describe", "classic", "--json"),
+                        ottla(address, "produce", "lines", stdin=b"a\nb\n"),
+                        admin.create_topic("during", replication_factor=2),
+                        write(producer, values[11:]),
+                    )
+                    assert await asyncio.to_thread(following.wait, 60) == 0
+                    assert (first + following.stdout.read()).split() == values
+                finally:
+                    following.kill()
+            assert reads == [values[10:]] * 2
+            assert {"classic", "consumer"} <= {group.group_id for group in groups}
+            assert trimmed == {partition: 1}
+            assert json.loads(described)[0]["group"] == "classic"
+            assert await ottla(address, "consume", "lines", "--from", "start", "--until", "end") == b"a\nb\n"
+
+    asyncio.run(work())
