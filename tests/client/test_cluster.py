@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ottla.client import Producer
 from ottla.client.cluster import Cluster
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.errors import LeaderNotAvailable, RebootstrapRequired, TopicAuthorizationFailed
@@ -236,3 +237,21 @@ def test_a_topic_is_waited_for_until_it_appears_and_not_where_that_is_in_vain() 
         await other.close()
 
     scripted.run(work)
+
+
+def test_an_ssl_address_never_connects_in_plaintext():
+    with pytest.raises(ValueError, match="requires TLS"):
+        Producer(f"SASL_SSL://{BOOTSTRAP}")
+
+
+def test_the_first_send_to_a_topic_outlasts_a_restart():
+    cluster = ScriptedCluster()
+
+    async def work():
+        async with Producer(BOOTSTRAP) as producer:
+            cluster.brokers[1].stop()
+            asyncio.get_running_loop().call_later(20, cluster.stopped.clear)
+            await producer.send(TOPIC, b"a")
+
+    cluster.run(work)
+    assert cluster.logs[0].values == [b"a"]

@@ -18,10 +18,12 @@ from ottla.client.connection import Connection, ConnectionSettings, Dialer, form
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
+from ottla.config.values import ConfigError
 from ottla.errors import (
     IllegalSaslState,
     KafkaError,
     LeaderNotAvailable,
+    NetworkException,
     RebootstrapRequired,
     SaslAuthenticationFailed,
     UnknownTopicOrPartition,
@@ -59,6 +61,8 @@ class ClusterSettings:
         metadata_recovery_rebootstrap_trigger_ms: Bootstrap again after this long without a Metadata response.
         api_timeout_ms: How long a call retries (Kafka's default.api.timeout.ms).
         allow_auto_create_topics: Whether looking up a missing topic may create it.
+        failover_timeout_ms: Replaces a shorter `api_timeout_ms` in a cluster of several brokers, where another broker
+            may take over. Not a Kafka setting.
     """
 
     connection: ConnectionSettings = field(default_factory=ConnectionSettings)
@@ -70,6 +74,7 @@ class ClusterSettings:
     metadata_recovery_rebootstrap_trigger_ms: int = 300_000
     api_timeout_ms: int = 60_000
     allow_auto_create_topics: bool = True
+    failover_timeout_ms: int = 0
 
 
 class Cluster:
@@ -82,7 +87,10 @@ class Cluster:
         self.brokers: dict[int, BrokerAddress] = {}
         self.topics: dict[str, TopicInfo] = {}
         self.topic_errors: dict[str, KafkaError] = {}
-        self._bootstrap = parse_bootstrap(bootstrap)
+        self.api_timeout_ms = self.settings.api_timeout_ms
+        addresses = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
+        _check_security(addresses, self.settings.connection)
+        self._bootstrap = parse_bootstrap(addresses)
         self._names: dict[TopicId, str] = {}
         self._wanted: set[str] = set()
         self._connections: dict[tuple[int, str], Connection] = {}
@@ -287,7 +295,7 @@ class Cluster:
 
     def deadline(self) -> float:
         """Return the loop time at which a call that starts now stops retrying."""
-        return asyncio.get_running_loop().time() + self.settings.api_timeout_ms / 1000
+        return asyncio.get_running_loop().time() + self.api_timeout_ms / 1000
 
     async def pause(self, attempt: int, deadline: float, error: KafkaError, *, is_brief: bool = False) -> None:
         """Back off after `attempt` failures, or raise `error` if that would pass `deadline`."""
@@ -340,7 +348,12 @@ class Cluster:
                     raise error
                 await self.pause(attempt, deadline, error, is_brief=True)
             attempt += 1
-            await self.load_topics([name])
+            try:
+                await self.load_topics([name])
+            except NetworkException as lost:
+                if not self.brokers:
+                    raise
+                self.topic_errors[name] = lost  # a cluster that was reachable before may be restarting
         return topic
 
     async def require_topics(self, names: Iterable[str], patience_ms: int | None = 0) -> list[TopicInfo]:
@@ -454,6 +467,8 @@ class Cluster:
                 del self._connections[node_id, channel]
                 connection.abandon()
         self.brokers = dict(brokers)
+        if len(brokers) > 1:
+            self.api_timeout_ms = max(self.api_timeout_ms, self.settings.failover_timeout_ms)
 
     def learn_leader(
         self, partition: TopicPartition, leader: int, leader_epoch: int, addresses: Iterable[BrokerAddress]
@@ -491,6 +506,13 @@ class Cluster:
         self.topics[name] = topic
         if topic.topic_id != ZERO_TOPIC_ID:
             self._names[topic.topic_id] = name
+
+
+def _check_security(addresses: Iterable[str], settings: ConnectionSettings) -> None:
+    """Reject an address such as SSL://host if the connection would silently use plaintext."""
+    for address in addresses:
+        if address.strip().upper().startswith(("SSL://", "SASL_SSL://")) and settings.ssl is None:
+            raise ConfigError(f"{address} requires TLS; set security.protocol or ConnectionSettings.ssl")
 
 
 def _mark_seen(task: asyncio.Task[None]) -> None:

@@ -269,18 +269,22 @@ def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str)
     return value
 
 
-def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int = 5_000) -> ClusterSettings:
+def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int | None = None) -> ClusterSettings:
     """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
     from ottla.cli.common.client_config import client_properties
     from ottla.client.cluster import ClusterSettings
     from ottla.client.connection import ConnectionSettings
 
+    properties = client_properties()
+    has_timeout = patience_ms is not None or properties.get("default.api.timeout.ms") is not None
+    patience_ms = 5_000 if patience_ms is None else patience_ms
     defaults = ClusterSettings(
         connection=ConnectionSettings(client_id=CLIENT_ID, connect_timeout_ms=patience_ms),
         api_timeout_ms=patience_ms,
+        failover_timeout_ms=0 if has_timeout else 30_000,  # Kafka needs 9 s to notice a dead broker
         allow_auto_create_topics=allow_auto_create_topics,
     )
-    return client_properties().cluster_settings(defaults)
+    return properties.cluster_settings(defaults)
 
 
 def producer_settings(*, allow_transactions: bool = False, **defaults: Any) -> ProducerSettings:

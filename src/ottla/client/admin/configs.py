@@ -54,14 +54,17 @@ class ConfigResource(NamedTuple):
 
     @classmethod
     def topic(cls, name: str) -> Self:
+        """Return the resource for topic `name`."""
         return cls(ResourceType.TOPIC, name)
 
     @classmethod
     def broker(cls, node_id: int | None) -> Self:
+        """Return the resource for broker `node_id`, or for the cluster-wide defaults if it is None."""
         return cls(ResourceType.BROKER, "" if node_id is None else str(node_id))
 
     @classmethod
     def group(cls, group_id: str) -> Self:
+        """Return the resource for group `group_id`."""
         return cls(ResourceType.GROUP, group_id)
 
     @classmethod
@@ -95,6 +98,7 @@ class ConfigEntry:
 
     @property
     def is_default(self) -> bool:
+        """Whether the value is the built-in default."""
         return self.source is ConfigSource.DEFAULT
 
 

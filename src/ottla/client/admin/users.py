@@ -61,6 +61,7 @@ class QuotaEntity(NamedTuple):
 
     @classmethod
     def of(cls, parts: Iterable[tuple[str, str | None]]) -> QuotaEntity:
+        """Return the entity for the protocol's pairs of type and name."""
         named = {kind: DEFAULT_ENTITY if name is None else name for kind, name in parts}
         return cls(named.get("user"), named.get("client-id"), named.get("ip"))
 

@@ -59,7 +59,7 @@ class FetchErrors:
     def _retry_seconds(self, state: PartitionState, error: KafkaError) -> float:
         if not error.retriable:
             return 0.0
-        seconds = self._cluster.settings.api_timeout_ms / 1000
+        seconds = self._cluster.api_timeout_ms / 1000
         is_deleted = isinstance(error, UnknownTopicOrPartition) and state.partition.topic in self._cluster.topic_errors
         return min(seconds, SHORT_RETRY_SECONDS) if is_deleted or isinstance(error, CorruptMessage) else seconds
 
