@@ -10,12 +10,15 @@ from typing import Final
 
 import pytest
 
+from ottla.acls import Acl, Operation, Resource
 from ottla.cli.json_shapes import BASE64_SUFFIX, LINES, OFTEN_ABSENT, SHAPES, Shape, format_shape
 from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
+from ottla.client.admin.users import QuotaEntity
 from ottla.client.profiles import write_profile
 from ottla.testing.cluster import broker_in_thread
+from tests.support.acls import AS_SUPER_USER
 
 KINDS: Final[dict[str, tuple[type, ...]]] = {"text": (str,), "number": (int, float), "yes/no": (bool,)}
 
@@ -43,6 +46,13 @@ WORDS: Final = {
     "configs set": ("topic", "orders", "retention.ms=100000001"),
     "configs unset": ("topic", "orders", "retention.ms"),
     "configs explain": ("log.cleaner.*",),
+    "acls add": ("bob", "read", "--cluster"),
+    "acls delete": ("ann", "--dry-run"),
+    "acls explain": ("ann", "read", "--topic", "orders"),
+    "users set": ("bob", "--password-file", "password"),
+    "users delete": ("bob",),
+    "quotas set": ("--user", "bob", "request_percentage=1"),
+    "quotas unset": ("--user", "bob", "request_percentage"),
     "decode": ("{log}",),
     "commitlog append": ("values.log", "a"),
     "commitlog read": ("values.log",),
@@ -92,11 +102,14 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
     (stopped / "damaged-0" / f"{0:020}.log").write_bytes(b"torn")
     data = tmp_path_factory.mktemp("data")
     settings = {"log.dirs": str(data), "group.initial.rebalance.delay.ms": "0", "ottla.flush.policy": "os"}
-    with broker_in_thread(settings) as running:
+    with broker_in_thread(settings | AS_SUPER_USER) as running:
         address = running.address
         with sync.Admin(address) as admin:
             admin.create_topic("orders", partitions=2)
             admin.create_topic("load")
+            admin.create_acls([Acl("User:ann", Operation.READ, Resource.TOPIC, "orders")])
+            admin.call(lambda one: one.users.set_scram_password("ann", "secret"))
+            admin.call(lambda one: one.users.alter_quotas({QuotaEntity("ann"): {"request_percentage": 1}}))
             admin.call(lambda it: it.transactions.fence("loader"))
         with sync.Producer(address) as producer:
             producer.send("orders", b"tea", key=b"ann", headers=[("h", b"\xff"), ("n", None)])
@@ -134,6 +147,7 @@ def test_json_is_as_promised(
     monkeypatch.setenv("OTTLA_BOOTSTRAP", places["address"])
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
     monkeypatch.chdir(tmp_path)
+    Path("password").write_text("secret")
     if path.startswith("profiles"):
         write_profile("local", {"client.id": "ann"})
     if path.startswith("commitlog"):

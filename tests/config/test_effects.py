@@ -16,6 +16,8 @@ from typing import NamedTuple
 import pytest
 
 from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.metadata.client_quotas import CONNECTION_RATE
+from ottla.broker.security import quotas
 from ottla.config.broker_config import PLAINLY_EFFECTIVE, REFUSED, BrokerConfig
 from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, LISTENER_SETTINGS
 from ottla.config.documentation import has_effect
@@ -106,6 +108,8 @@ old["node.id"] = size
 def is_effective(scope: Scope, name: str) -> bool:
     if scope is Scope.TOPIC:
         return name.replace(".", "_") in fields_of_topics() or name in topic_settings_refused()
+    if scope is Scope.QUOTA:
+        return name in (quotas.PRODUCE, quotas.FETCH, quotas.REQUEST_TIME, quotas.MUTATIONS, CONNECTION_RATE)
     if scope is Scope.GROUP:
         return name in names_read(GROUP_READERS, 2)
     if scope is Scope.BROKER:

@@ -22,6 +22,7 @@ from ottla.dialects.kafka.reference import apis_page
 from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
 from ottla.protocol.apis import API
+from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, is_like, steps
 
 DOCS: Final = ROOT / "docs"
@@ -186,7 +187,7 @@ def test_the_examples_of_all_commands_work(
     (reader.directory / "orders.txt").write_text("ann:coffee\nbob:tea\n" * 20)
     (reader.directory / "picture.png").write_bytes(b"not really a picture")
     reader.start_broker(["--data", "backup"])  # leaves a directory that nobody uses
-    reader.start_broker(["-o", "ottla.flush.policy=os"])
+    reader.start_broker(["-o", "ottla.flush.policy=os", *(f"-o{key}={value}" for key, value in AS_SUPER_USER.items())])
     monkeypatch.chdir(reader.directory)
     monkeypatch.setenv("OTTLA_BOOTSTRAP", reader.address)
     for path, context in leaf_commands():

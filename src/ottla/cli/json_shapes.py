@@ -31,6 +31,9 @@ GROUP: Final[dict[str, Shape]] = {
     "group_epoch": "number?",
     "assignment_epoch": "number?",
 }
+ACL: Final[dict[str, Shape]] = dict.fromkeys(
+    ("principal", "operation", "resource", "name", "pattern", "permission", "host"), "text"
+)
 LATENCIES: Final[Shape] = dict.fromkeys(("avg", "p50", "p90", "p95", "p99", "p99.9", "max"), "number")
 RATES: Final[dict[str, Shape]] = {"seconds": "number", "records_per_second": "number", "mb_per_second": "number"}
 FINDINGS: Final[Shape] = [{"path": "text", "problem": "text", "loses_bytes": "number"}]
@@ -154,6 +157,16 @@ SHAPES: Final[dict[str, Shape]] = {
     "configs set": OUTCOMES,
     "configs unset": OUTCOMES,
     "configs explain": [{"name": "text", "scope": "text", "facts": "text", "documentation": "text"}],
+    "acls add": [{**ACL, "error": "text?"}],
+    "acls list": [ACL],
+    "acls delete": [{**ACL, "error": "text?"}],
+    "acls explain": {"is_allowed": "yes/no", "reason": "text", "acl": ACL},
+    "users set": OUTCOMES,
+    "users list": [{"user": "text", "mechanism": "text", "iterations": "number"}],
+    "users delete": OUTCOMES,
+    "quotas set": OUTCOMES,
+    "quotas list": [{"user": "text?", "client_id": "text?", "ip": "text?", "quota": "text", "value": "number"}],
+    "quotas unset": OUTCOMES,
     "cluster": {
         "cluster_id": "text?",
         "controller_id": "number?",

@@ -40,6 +40,9 @@ COMMANDS: Final = {
     "configs": Entry(
         "ottla.cli.commands.configs", "configs", "Get, set and unset settings of topics, brokers and groups."
     ),
+    "acls": Entry("ottla.cli.commands.acls", "acls", "Add, list, delete and explain ACLs."),
+    "users": Entry("ottla.cli.commands.users", "users", "Create, list and delete SCRAM users."),
+    "quotas": Entry("ottla.cli.commands.quotas", "quotas", "List, set and unset client quotas."),
     "cluster": Entry("ottla.cli.commands.cluster", "cluster", "Show brokers, features and API versions."),
     "ping": Entry("ottla.cli.commands.ping", "ping", "Measure a broker's round-trip time and show its API versions."),
     "ready": Entry("ottla.cli.commands.ready", "ready", "Wait until a cluster serves clients."),

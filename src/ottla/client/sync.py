@@ -27,6 +27,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, NoReturn, Self, TypeVar
 
+from ottla.acls import Acl, AclFilter
 from ottla.client.admin import admin as async_admin
 from ottla.client.admin.admin import BROKER_DEFAULT, ClusterDescription, CreatedTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigValue
@@ -570,6 +571,20 @@ class Admin(_Client):
     ) -> dict[ConfigResource, KafkaError | None]:
         """Blocking form of `ottla.client.Admin.alter_configs`."""
         return self._loop.run(self._admin.alter_configs(changes))
+
+    def describe_acls(self, selection: AclFilter | None = None) -> list[Acl]:
+        """Blocking form of `ottla.client.Admin.acls.describe`."""
+        return self.call(lambda admin: admin.acls.describe(selection))
+
+    def create_acls(self, acls: Iterable[Acl]) -> dict[Acl, KafkaError | None]:
+        """Blocking form of `ottla.client.Admin.acls.create`."""
+        items = list(acls)  # a generator must run on the caller's thread
+        return self.call(lambda admin: admin.acls.create(items))
+
+    def delete_acls(self, filters: Iterable[AclFilter]) -> dict[AclFilter, list[Acl] | KafkaError]:
+        """Blocking form of `ottla.client.Admin.acls.delete`."""
+        items = list(filters)
+        return self.call(lambda admin: admin.acls.delete(items))
 
     def describe_cluster(self) -> ClusterDescription:
         """Blocking form of `ottla.client.Admin.describe_cluster`."""

@@ -168,16 +168,11 @@ def test_what_has_settings_of_its_own() -> None:
 REFUSED = {
     ApiKey.ADD_RAFT_VOTER,
     ApiKey.REMOVE_RAFT_VOTER,
-    ApiKey.CREATE_ACLS,
-    ApiKey.DESCRIBE_ACLS,
-    ApiKey.DELETE_ACLS,
     ApiKey.CREATE_DELEGATION_TOKEN,
     ApiKey.RENEW_DELEGATION_TOKEN,
     ApiKey.EXPIRE_DELEGATION_TOKEN,
     ApiKey.DESCRIBE_DELEGATION_TOKEN,
     ApiKey.UNREGISTER_CONTROLLER,
-    ApiKey.SASL_HANDSHAKE,
-    ApiKey.SASL_AUTHENTICATE,
 }
 """Served with nothing but the reason why not."""
 

@@ -62,6 +62,7 @@ from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, Init
 from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
 
 if TYPE_CHECKING:
+    from ottla.client.admin.acls import Acls
     from ottla.client.admin.groups import Groups
     from ottla.client.admin.quorum import Quorum
     from ottla.client.admin.replicas import Replicas
@@ -119,6 +120,13 @@ class Admin:
         self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
 
     # ---- operation groups, imported lazily
+
+    @cached_property
+    def acls(self) -> Acls:
+        """Access control lists."""
+        from ottla.client.admin.acls import Acls
+
+        return Acls(self._cluster)
 
     @cached_property
     def groups(self) -> Groups:

@@ -15,7 +15,6 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.jafka.codec import Malformed
 from ottla.dialects.jafka.handlers import JafkaHandlers
 from ottla.dialects.session import Channel, Peer
-from ottla.engine import Ticket
 from ottla.errors import KafkaError
 
 RECEIVE_BYTES: Final = 64 * 1024
@@ -99,21 +98,15 @@ class Conversation(ABC):
         """Run one step of a request."""
         self._steps = None
         try:
-            next(steps)
+            subscribe = next(steps)
         except StopIteration:
             if self._is_finishing:
                 self.end()
         else:
             self._steps = steps
-
-    def wait_until_durable(self, ticket: Ticket | None) -> Steps[None]:
-        """Suspend the request until a write is durable. Raises the `KafkaError` of a failed write."""
-        if ticket is not None and not ticket.is_durable:
-            self._is_syncing = True
-            ticket.on_done(self._on_synced)
-            yield
-            if ticket.error is not None:
-                raise ticket.error
+            if subscribe is not None:  # the request waits for a flush
+                self._is_syncing = True
+                subscribe(self._on_synced)
 
     def _on_synced(self) -> None:
         self._is_syncing = False

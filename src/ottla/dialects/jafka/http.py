@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import wait_for
 from ottla.dialects.jafka.codec import Malformed, Produce, RequestType
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
@@ -88,8 +89,8 @@ class JafkaHttpSession(Conversation):
         if key == RequestType.PRODUCE.name:
             handlers, request = self._dialect.handlers, Produce(topic, int(partition), build_set([body]))
             ticket = yield from handlers.produce(request, self._peer.host, is_acknowledged=True)
-            yield from self.wait_until_durable(handlers.topics.metadata_ticket)
-            yield from self.wait_until_durable(ticket)
+            yield from wait_for(handlers.topics.metadata_ticket)
+            yield from wait_for(ticket)
 
     def _send_response(self, status: str, body: bytes, *, keep_alive: bool) -> None:
         connection = "keep-alive" if keep_alive else "close"

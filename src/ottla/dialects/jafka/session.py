@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import wait_for
 from ottla.dialects.jafka.codec import Create, Delete, Malformed, decode_request
 from ottla.dialects.jafka.conversation import RECEIVE_BYTES, Conversation
 from ottla.dialects.jafka.handlers import JafkaHandlers
@@ -58,6 +59,6 @@ class JafkaSession(Conversation):
         request = yield from decode_request(frame)
         response = yield from self._dialect.handlers.handle(request, self._peer.host)
         if isinstance(request, Create | Delete):
-            yield from self.wait_until_durable(self._dialect.handlers.topics.metadata_ticket)
+            yield from wait_for(self._dialect.handlers.topics.metadata_ticket)
         if response is not None:
             self.send(response)

@@ -56,12 +56,12 @@ class Exchange:
         while True:
             started_at = perf_counter()
             try:
-                next(steps)
+                wait = next(steps)
             except StopIteration as end:
                 self.handler_seconds += perf_counter() - started_at
                 return cast("Settled", end.value)
             self.handler_seconds += perf_counter() - started_at
-            yield
+            yield wait
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -11,7 +11,9 @@ from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.durable import when_durable
+from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.engine import BrokerEndpoint
 from ottla.errors import (
@@ -44,6 +46,8 @@ class _Found(NamedTuple):
 
 
 def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Settled]:
+    if request.key_type == SHARE and (denied := denial(context, Operation.CLUSTER_ACTION, Resource.CLUSTER)):
+        return (yield from error_response_in_steps(request, context.api_version, denied))
     topic = TOPICS.get(request.key_type)
     ticket = None if topic is None else context.broker.create_coordinator_topic(topic)
     if context.api_version < BATCHES_FROM_VERSION:

@@ -1,0 +1,129 @@
+"""`ottla users`: manage SCRAM credentials."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import BinaryIO, Final
+
+import click
+
+from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
+from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.controller import only
+from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
+from ottla.errors import KafkaError
+
+MAX_PASSWORD_BYTES: Final = 4096
+
+_MECHANISMS: Final = {"SCRAM-SHA-256": ScramMechanism.SHA_256, "SCRAM-SHA-512": ScramMechanism.SHA_512}
+_NAMES: Final = {mechanism: name for name, mechanism in _MECHANISMS.items()}
+_mechanism_option: Final = click.option(
+    "-m",
+    "--mechanism",
+    type=click.Choice(list(_MECHANISMS), case_sensitive=False),
+    help="Only this mechanism, instead of both.",
+)
+
+
+@click.group()
+def users() -> None:
+    """Create, list and delete SCRAM users. Use `ottla acls` to give them permissions."""
+
+
+@users.command("set", epilog=examples("echo alice-secret | ottla users set alice"))
+@click.argument("name")
+@click.option("--password-file", type=click.File("rb"), help="Read the password from this file.")
+@_mechanism_option
+@click.option(
+    "--iterations",
+    type=click.IntRange(4096, 16384),
+    default=DEFAULT_ITERATIONS,
+    show_default=True,
+    help="PBKDF2 iterations.",
+)
+@json_option
+@bootstrap_option
+def set_(
+    name: str, password_file: BinaryIO | None, mechanism: str | None, iterations: int, as_json: bool, bootstrap: str
+) -> None:
+    """Create a user or change its password.
+
+    The password is prompted for on a terminal and otherwise read from stdin, so that it does not show in the process
+    list. Only a salted hash is sent.
+    """
+    password = _read_password(password_file)
+
+    async def work() -> int:
+        async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            for one in [mechanism] if mechanism else _MECHANISMS:
+                await admin.users.set_scram_password(name, password, _MECHANISMS[one], iterations)
+        return report_changes({name: None}, "has a new password", as_json=as_json)
+
+    run(work())
+
+
+def _read_password(file: BinaryIO | None) -> str:
+    if file is None and sys.stdin.isatty():
+        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+    data = (file or sys.stdin.buffer).read(MAX_PASSWORD_BYTES + 1)
+    try:
+        password = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig").rstrip("\r\n")
+    except UnicodeDecodeError:
+        password = ""
+    if not password or len(data) > MAX_PASSWORD_BYTES or not set(password).isdisjoint("\0\r\n"):
+        raise click.UsageError(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
+    return password
+
+
+@users.command("list", epilog=examples("ottla users list"))
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@json_option
+@bootstrap_option
+def list_(names: Sequence[str], as_json: bool, bootstrap: str) -> None:
+    """List users with their mechanisms. PLAIN users are in the broker's configuration and are not listed."""
+
+    async def work() -> int:
+        async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            found = await admin.users.scram_credentials(set(names) or None)
+        columns = ("user", "mechanism", "iterations")
+        rows = sorted(
+            (name, _NAMES[one.mechanism], one.iterations)
+            for name, credentials in found.items()
+            if not isinstance(credentials, KafkaError)
+            for one in credentials
+        )
+        if as_json:
+            print_json([dict(zip(columns, row, strict=True)) for row in rows])
+        else:
+            print_table(columns, rows)
+        return failed_rows(found.items())
+
+    run(work())
+
+
+@users.command(epilog=examples("ottla users delete alice"))
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@_mechanism_option
+@json_option
+@bootstrap_option
+def delete(names: Sequence[str], mechanism: str | None, as_json: bool, bootstrap: str) -> None:
+    """Delete users' credentials. Their ACLs, quotas and open connections remain."""
+
+    async def work() -> int:
+        async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            results = {name: await _delete(admin, name, mechanism) for name in dict.fromkeys(names)}
+        return report_changes(results, "deleted", as_json=as_json)
+
+    run(work())
+
+
+async def _delete(admin: Admin, name: str, mechanism: str | None) -> KafkaError | None:
+    try:
+        existing = [credential.mechanism for credential in only(await admin.users.scram_credentials([name]))]
+        for one in [_MECHANISMS[mechanism]] if mechanism else existing:
+            await admin.users.remove_scram_password(name, one)
+    except KafkaError as error:
+        return error
+    return None

@@ -1,0 +1,137 @@
+"""Access control lists (`Admin.acls`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeVar
+
+from ottla.acls import Acl, AclFilter
+from ottla.client.admin.controller import ask_controller
+from ottla.client.cluster import Cluster
+from ottla.client.errors import raise_error
+from ottla.errors import KafkaError, error_for_code
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
+from ottla.protocol.messages.delete_acls import (
+    DeleteAclsFilter,
+    DeleteAclsFilterResult,
+    DeleteAclsRequest,
+    DeleteAclsResponse,
+)
+from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeAclsResponse
+
+ITEMS_PER_REQUEST: Final = 1000
+"""Brokers refuse more than 10,000 changes in one request."""
+
+FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
+
+
+class Acls:
+    """ACL operations, available as `Admin.acls`. A cluster without an authorizer reports `SecurityDisabled`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def describe(self, selection: AclFilter | None = None) -> list[Acl]:
+        """List ACLs.
+
+        Args:
+            selection: A filter, or None for all ACLs.
+
+        Returns:
+            The matching ACLs, sorted.
+
+        Raises:
+            ClusterAuthorizationFailed: The client lacks DESCRIBE permission on the cluster.
+        """
+        request = _encode_filter(DescribeAclsRequest, selection or AclFilter())
+        response = await self._cluster.call(ApiKey.DESCRIBE_ACLS, request, DescribeAclsResponse)
+        raise_error(response.error_code, response.error_message)
+        return sorted(
+            Acl.from_codes(
+                one.principal,
+                one.operation,
+                row.resource_type,
+                row.resource_name,
+                row.pattern_type,
+                one.permission_type,
+                one.host,
+            )
+            for row in response.resources
+            for one in row.acls
+        )
+
+    async def create(self, acls: Iterable[Acl]) -> dict[Acl, KafkaError | None]:
+        """Create ACLs. Creating one that exists succeeds.
+
+        Args:
+            acls: The ACLs to create.
+
+        Returns:
+            Each ACL's error, or None.
+        """
+        acls = list(acls)
+        errors: list[KafkaError | None] = []
+        for start in range(0, len(acls), ITEMS_PER_REQUEST):
+            request = CreateAclsRequest(creations=[_creation(acl) for acl in acls[start : start + ITEMS_PER_REQUEST]])
+            response = await ask_controller(self._cluster, ApiKey.CREATE_ACLS, request, CreateAclsResponse)
+            errors += [error_for_code(row.error_code, row.error_message) for row in response.results]
+        return dict(zip(acls, errors, strict=True))
+
+    async def delete(self, filters: Iterable[AclFilter]) -> dict[AclFilter, list[Acl] | KafkaError]:
+        """Delete the ACLs that match any filter.
+
+        Args:
+            filters: `AclFilter(*acl)` selects exactly one ACL; `AclFilter()` selects all.
+
+        Returns:
+            Each filter's deleted ACLs or error.
+        """
+        filters = list(dict.fromkeys(filters))
+        results: list[list[Acl] | KafkaError] = []
+        for start in range(0, len(filters), ITEMS_PER_REQUEST):
+            batch = filters[start : start + ITEMS_PER_REQUEST]
+            request = DeleteAclsRequest(filters=[_encode_filter(DeleteAclsFilter, one) for one in batch])
+            response = await ask_controller(self._cluster, ApiKey.DELETE_ACLS, request, DeleteAclsResponse)
+            results += map(_deleted, response.filter_results)
+        return dict(zip(filters, results, strict=True))
+
+
+def _creation(acl: Acl) -> AclCreation:
+    return AclCreation(
+        resource_type=acl.resource,
+        resource_name=acl.name,
+        resource_pattern_type=acl.pattern,
+        principal=acl.principal,
+        host=acl.host,
+        operation=acl.operation,
+        permission_type=acl.permission,
+    )
+
+
+def _encode_filter(struct: type[FilterT], one: AclFilter) -> FilterT:
+    return struct(
+        resource_type_filter=one.resource,
+        resource_name_filter=one.name,
+        pattern_type_filter=one.pattern,
+        principal_filter=one.principal,
+        host_filter=one.host,
+        operation=one.operation,
+        permission_type=one.permission,
+    )
+
+
+def _deleted(result: DeleteAclsFilterResult) -> list[Acl] | KafkaError:
+    failed = next((one for one in result.matching_acls if one.error_code), result)
+    return error_for_code(failed.error_code, failed.error_message) or [
+        Acl.from_codes(
+            one.principal,
+            one.operation,
+            one.resource_type,
+            one.resource_name,
+            one.pattern_type,
+            one.permission_type,
+            one.host,
+        )
+        for one in result.matching_acls
+    ]

@@ -1,0 +1,42 @@
+"""Every API declares its permissions, and can be rejected in every version."""
+
+import pytest
+
+from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.permissions import PERMISSIONS
+from ottla.dialects.kafka.router import Router
+from ottla.errors import NotEnoughReplicas
+from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.codec import decode, encode
+from ottla.protocol.schema import StructType
+
+PLAIN = {"string": "x", "uuid": bytes(range(16)), "int16": 1, "int32": 1, "int64": 1, "int8": 1}
+
+
+def example(struct, version):
+    """A struct with one element in every array."""
+    values = {}
+    for field in struct.SCHEMA.fields:
+        if version in field.versions and field.type == "array":
+            values[field.name] = [
+                example(field.of, version) if isinstance(field.of, StructType) else PLAIN[field.of.type]
+            ]
+        elif version in field.versions and field.type in PLAIN:
+            values[field.name] = PLAIN[field.type]
+    return struct(**values)
+
+
+def test_every_api_declares_its_permissions():
+    assert PERMISSIONS.keys() == API.keys() >= Router().served().keys()
+    for key, requirements in PERMISSIONS.items():
+        fields = {field.name for field in API[key].request.SCHEMA.fields}
+        assert {one.field for one in requirements} <= fields | {None}, key
+
+
+@pytest.mark.parametrize("api", API.values(), ids=lambda api: api.name)
+def test_an_error_reaches_the_client_in_every_version(api):
+    first = 3 if api.key is ApiKey.DESCRIBE_LOG_DIRS else api.min_version  # before that, the result is just empty
+    for version in range(first, api.max_version + 1):
+        response = error_response(example(api.request, version), version, NotEnoughReplicas())
+        received = decode(api.response, version, memoryview(encode(response, version)))
+        assert f"error_code={NotEnoughReplicas.code}" in repr(received), version
