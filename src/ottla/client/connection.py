@@ -121,14 +121,14 @@ class Connection(asyncio.BufferedProtocol):
         self, api_key: ApiKey, request: Message, api_version: int, timeout_ms: int | None = None
     ) -> asyncio.Future[Message]:
         """Send a request. The future gives the response, or raises `ConnectionLost`."""
-        answer: asyncio.Future[Message] = self._loop.create_future()
+        future: asyncio.Future[Message] = self._loop.create_future()
         if not self.is_open:
-            answer.set_exception(self._lost_because())
+            future.set_exception(self._lost_because())
         elif self._needs_reauthentication() and api_key not in _SASL_APIS:
-            self._postpone(partial(self._send, api_key, request, api_version, timeout_ms, answer), answer)
+            self._postpone(partial(self._send, api_key, request, api_version, timeout_ms, future), future)
         else:
-            self._send(api_key, request, api_version, timeout_ms, answer)
-        return answer
+            self._send(api_key, request, api_version, timeout_ms, future)
+        return future
 
     def _send(
         self,
@@ -136,17 +136,17 @@ class Connection(asyncio.BufferedProtocol):
         request: Message,
         api_version: int,
         timeout_ms: int | None,
-        answer: asyncio.Future[Message],
+        future: asyncio.Future[Message],
     ) -> None:
         assert self._transport is not None
         seconds = (self._settings.request_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         correlation_id, buffers = self._machine.send(api_key, api_version, request)
-        trace_request(self.address, api_key, api_version, correlation_id, buffers, answer)
+        trace_request(self.address, api_key, api_version, correlation_id, buffers, future)
         wait = 0.0 if self._held is None else max(0.0, self._muted_until - self._loop.time())
         if self._reauthentication is not None:  # the handshake may be queued behind a long poll or a JoinGroup
             wait = max([wait, *(earlier.when() - self._loop.time() for _, earlier in self._waiting)])
         timer = self._loop.call_later(seconds + wait, self._timed_out, API[api_key].name, seconds)
-        self._waiting.append((answer, timer))
+        self._waiting.append((future, timer))
         self._write(buffers)
 
     def send_unanswered(self, api_key: ApiKey, request: Message, api_version: int) -> asyncio.Future[None]:
@@ -222,8 +222,8 @@ class Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         try:
             self._machine.buffer_updated(nbytes)
-            while (answer := self._machine.next_answer()) is not None:
-                self._settle(answer)
+            while (response := self._machine.next_answer()) is not None:
+                self._settle(response)
         except (InvalidFrame, DecodeError) as error:
             self._abort(f"the response is not in the Kafka protocol ({error})")
 
@@ -248,13 +248,13 @@ class Connection(asyncio.BufferedProtocol):
         if self.on_lost is not None:
             self.on_lost(self)
 
-    def _settle(self, answer: Answer) -> None:
-        self._last_response_key = answer.api_key
+    def _settle(self, response: Answer) -> None:
+        self._last_response_key = response.api_key
         future, timer = self._waiting.popleft()
         timer.cancel()
         if not future.done():  # a caller may have stopped waiting
-            future.set_result(answer.message)
-        throttle_time_ms = getattr(answer.message, "throttle_time_ms", 0)
+            future.set_result(response.message)
+        throttle_time_ms = getattr(response.message, "throttle_time_ms", 0)
         if throttle_time_ms > 0 and self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= MUTING_FROM:
             self._mute(throttle_time_ms / 1000)
 
