@@ -28,6 +28,7 @@ WORDS: Final = {
     "topics alter": ("orders", "-c", "retention.ms=100000000"),
     "topics grow": ("orders", "3"),
     "topics trim": ("orders", "--before", "0"),
+    "security init": ("secure",),
     "profiles set": ("local", "acks=1"),
     "profiles show": ("local",),
     "profiles delete": ("local",),

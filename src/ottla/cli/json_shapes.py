@@ -48,6 +48,7 @@ SHAPES: Final[dict[str, Shape]] = {
             "error": "text?",
         }
     ],
+    "security init": {"bootstrap": "text", "files": ["text"]},
     "topics list": [{**TOPIC, "is_internal": "yes/no", "partitions": "number", "replication_factor": "number"}],
     "topics describe": [
         {

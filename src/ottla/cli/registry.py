@@ -55,6 +55,7 @@ COMMANDS: Final = {
     "perf": Entry("ottla.cli.commands.perf.command", "perf", "Measure throughput and latency with a bounded load."),
     "storage": Entry("ottla.cli.commands.storage", "storage", "Inspect, verify and repair a log directory."),
     "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Dump segments, indexes, snapshots and checkpoints."),
+    "security": Entry("ottla.cli.commands.security", "security", "Set up TLS, SASL and ACLs for development."),
     "profiles": Entry("ottla.cli.commands.profiles", "profiles", "Manage named sets of client properties."),
     "completion": Entry("ottla.cli.completion", "completion", "Print the completion script for a shell."),
 }

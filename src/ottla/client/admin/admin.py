@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from ottla.client.admin.groups import Groups
     from ottla.client.admin.quorum import Quorum
     from ottla.client.admin.replicas import Replicas
+    from ottla.client.admin.tokens import Tokens
     from ottla.client.admin.transactions import Transactions
     from ottla.client.admin.users import Users
 
@@ -148,6 +149,13 @@ class Admin:
         from ottla.client.admin.users import Users
 
         return Users(self._cluster)
+
+    @cached_property
+    def tokens(self) -> Tokens:
+        """Delegation tokens."""
+        from ottla.client.admin.tokens import Tokens
+
+        return Tokens(self._cluster)
 
     @cached_property
     def quorum(self) -> Quorum:

@@ -1,0 +1,29 @@
+"""The commands and the program on the security page work as shown."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from benchmarks.processes import find_free_port
+from tests.support.pages import ROOT, left_to
+
+
+def test_the_examples_work(tmp_path):
+    commands, program = left_to(
+        ROOT / "docs/security.md", "tests/security/test_documentation.py::test_the_examples_work"
+    )
+    (tmp_path / "example.py").write_text(program.text)
+    script = f"""
+        trap 'kill $!; wait' EXIT
+        {commands.text.replace("9092", str(find_free_port(2)))}
+        python example.py
+        ottla consume orders -n 1 --config secure/librdkafka.properties
+        ottla topics list --config secure/client.properties -X sasl.password=wrong || echo "exit $?"
+    """
+    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        ["bash", "-ec", script], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.stdout.endswith("confidential\nexit 1\n"), done.stderr
+    assert "SASL_AUTHENTICATION_FAILED" in done.stderr
