@@ -97,7 +97,7 @@ def test_only_valid_acls_are_stored_and_they_survive_a_restart(tmp_path):
         "permission": [Permission.ANY],
         "principal": ["", "alice"],
         "name": [""],
-        "host": ["", "127.0.0.0/33"],
+        "host": ["", "127.0.0.0/33", "127.0.0.0/255.0.0.0", "::ffff:127.0.0.0/104"],
     }
     invalid = [allow("READ")._replace(**{field: value}) for field, values in wrong.items() for value in values]
     settings = AS_SUPER_USER | {"log.dirs": str(tmp_path)}

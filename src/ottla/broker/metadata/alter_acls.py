@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
@@ -73,8 +74,9 @@ def _host_error(host: str, view: MetadataView) -> KafkaError | None:
         return None
     if view.features.get(METADATA_VERSION, 0) < CIDR_METADATA_VERSION:
         return UnsupportedVersion("CIDR host ranges need metadata.version 4.4-IV1 or later.")
-    try:
-        ip_network(host, strict=False)
-    except ValueError:
-        return InvalidRequest(f"Invalid CIDR range {host[:100]!r}: expected ADDRESS/BITS, such as 10.0.0.0/8.")
-    return None
+    with suppress(ValueError):
+        # Unlike `ipaddress`, Kafka accepts neither a netmask nor an IPv4-mapped range.
+        address = ip_network(host, strict=False).network_address
+        if host.partition("/")[2].isdecimal() and getattr(address, "ipv4_mapped", None) is None:
+            return None
+    return InvalidRequest(f"Invalid CIDR range {host[:100]!r}: expected ADDRESS/BITS, such as 10.0.0.0/8.")

@@ -13,6 +13,7 @@ from ottla.broker.runtime.time_slices import Steps, at_once
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.messages.alter_user_scram_credentials import AlterUserScramCredentialsResponse
 from ottla.protocol.schema import Field, Message, Struct, StructType
 
 ENTRIES_PER_STEP: Final = 256
@@ -124,6 +125,8 @@ def error_response_in_steps(request: Message, version: int, error: KafkaError) -
     response = response_type(**builder.constants(response_type))
     for path in _ARRAYS.get(key, "").split(","):
         yield from builder.mirror([request], [response], path.split())
+    if isinstance(response, AlterUserScramCredentialsResponse):  # one result per user, not per credential
+        response.results = list({result.user: result for result in response.results}.values())
     return response
 
 

@@ -40,6 +40,8 @@ def error_message(error: KafkaError) -> str | None:
 
 
 def _denial(alteration: ConfigAlteration, context: RequestContext) -> KafkaError | None:
+    if alteration.resource_type == ResourceType.BROKER_LOGGER and alteration.replaces:
+        return None  # invalid for every principal
     error = config_denial(context, Operation.ALTER_CONFIGS, alteration.resource_type, alteration.name)
     if error is not None and alteration.resource_type in (ResourceType.BROKER, ResourceType.BROKER_LOGGER):
         error.message = None  # as in Kafka
