@@ -10,13 +10,15 @@ from tests.support.pages import ROOT, left_to
 
 
 def test_the_examples_work(tmp_path):
-    commands, program = left_to(
+    commands, acls, quotas, program = left_to(
         ROOT / "docs/security.md", "tests/security/test_documentation.py::test_the_examples_work"
     )
     (tmp_path / "example.py").write_text(program.text)
     script = f"""
         trap 'kill $!; wait' EXIT
         {commands.text.replace("9092", str(find_free_port(2)))}
+        {acls.text}
+        {quotas.text}
         python example.py
         ottla consume orders -n 1 --config secure/librdkafka.properties
         ottla topics list --config secure/client.properties -X sasl.password=wrong || echo "exit $?"
@@ -26,4 +28,5 @@ def test_the_examples_work(tmp_path):
         ["bash", "-ec", script], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
     )
     assert done.stdout.endswith("confidential\nexit 1\n"), done.stderr
+    assert "allowed: ACL allow User:alice write on topic prefix ord, which implies describe" in done.stdout
     assert "SASL_AUTHENTICATION_FAILED" in done.stderr
