@@ -16,7 +16,7 @@ from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.readiness import readiness_problems
-from ottla.broker.runtime.loop import LoopOffload, LoopTimers
+from ottla.broker.runtime.loop import LoopOffload, LoopTimers, run_steps
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
@@ -124,18 +124,18 @@ class Server:
         self._broker.load_topics()
         self._broker.load_coordinators()
         if not self._is_read_only:
-            self._prepare_credentials(self._broker)
+            await self._prepare_credentials(self._broker)
         self._engine.start_background_tasks()
 
-    def _prepare_credentials(self, broker: Broker) -> None:
+    async def _prepare_credentials(self, broker: Broker) -> None:
         if users := self.config.text("ottla.scram.initial.users"):
             from ottla.broker.security.credentials import create_initial_users
 
-            create_initial_users(broker.metadata, users)
+            await run_steps(broker.time_slices, create_initial_users(broker.metadata, users))
         if self.config.text("delegation.token.secret.key"):
             from ottla.broker.security.delegation_tokens import DelegationTokens
 
-            DelegationTokens(broker.metadata, self.clock).schedule_removal(self.timers)
+            DelegationTokens(broker.metadata, self.clock).schedule_removal(self.timers, broker.time_slices)
 
     def _new_broker(self, parts: EngineParts) -> Broker:
         return Broker(

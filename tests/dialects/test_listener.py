@@ -15,6 +15,7 @@ import pytest
 import uvloop
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
+from ottla.broker.runtime.time_slices import at_once
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.headers import RequestHeader, encode_request_header
 from ottla.testing.clock import ManualClock
@@ -56,7 +57,7 @@ class Client:
 
 
 def change(running: RunningBroker, key: str, value: str) -> None:
-    (error,) = running.broker.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])]).answer
+    (error,) = at_once(running.broker.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])])).result
     assert error is None
 
 

@@ -10,7 +10,7 @@ AS_SUPER_USER = AUTHORIZER | {"super.users": ANONYMOUS}
 
 def grant(broker, operation, topic):
     acl = Acl(ANONYMOUS, Operation[operation], Resource.TOPIC, topic)
-    assert broker.administration.create_acls([acl]).answer == [None]
+    assert at_once(broker.administration.create_acls([acl])).result == [None]
 
 
 def revoke(broker, operation="ANY"):

@@ -39,10 +39,12 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import (
+    CoordinatorLoadInProgress,
     InconsistentTopicId,
     KafkaError,
     KafkaStorageError,
     NotLeaderOrFollower,
+    RequestTimedOut,
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
@@ -247,7 +249,7 @@ class Broker:
 
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
-    ) -> Committed[AlterConfigsResults]:
+    ) -> Steps[Committed[AlterConfigsResults]]:
         """Change logger levels in memory and all other configurations in the metadata log.
 
         The result has one entry per alteration, in order, and None means success. Raises `KafkaStorageError`.
@@ -255,13 +257,13 @@ class Broker:
         from ottla.broker.admin.loggers import alter_logger_resources
 
         for_loggers = [one for one in alterations if one.is_for_loggers]
-        committed = self.metadata.alter_configs(
+        committed = yield from self.metadata.alter_configs_in_steps(
             [one for one in alterations if not one.is_for_loggers], validate_only=validate_only
         )
-        recorded = iter(committed.answer)
+        recorded = iter(committed.result)
         logged = iter(alter_logger_resources(for_loggers, self.node_id, validate_only=validate_only))
-        answer = [next(logged if one.is_for_loggers else recorded) for one in alterations]
-        return Committed(answer, committed.ticket)
+        results = [next(logged if one.is_for_loggers else recorded) for one in alterations]
+        return Committed(results, committed.ticket)
 
     # -- topics ---------------------------------------------------------------------------------------------------
 
@@ -370,11 +372,11 @@ class Broker:
             return self.groups.shards
         return self.transactions.shards
 
-    def create_coordinator_topic(self, name: str) -> Ticket | None:
+    def create_coordinator_topic(self, name: str) -> Steps[Ticket | None]:
         """Create one of `COORDINATOR_TOPICS` and return the ticket of its creation, or None if it exists."""
         if name in self._topics:
             return None
-        return self.metadata.create_internal_topic(name).ticket
+        return (yield from self.metadata.create_internal_topic(name)).ticket
 
     def load_coordinators(self) -> None:
         """Load the shards of every coordinator topic that exists and is not loaded yet."""
@@ -400,9 +402,12 @@ class Broker:
 
     def allocate_producer_id(self) -> Steps[int]:
         """Return an unused producer id once its block is durable. Raises `KafkaStorageError`."""
-        committed = self.metadata.next_producer_id()
+        try:
+            committed = yield from self.metadata.next_producer_id()
+        except RequestTimedOut as error:  # Kafka's error while it waits for a block, which every client retries
+            raise CoordinatorLoadInProgress from error
         yield from wait_for(committed.ticket)
-        return committed.answer
+        return committed.result
 
     # -- records --------------------------------------------------------------------------------------------------
 

@@ -15,8 +15,8 @@ from ottla.broker.metadata.control import (
     snapshot_header_body,
     voters_body,
 )
-from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage, MetadataView
+from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
@@ -51,7 +51,7 @@ class LocalEngine:
 
     # Set by `open`.
     _meta: MetaProperties
-    _metadata: MetadataController
+    _metadata: LocalController
     _metadata_log: MetadataLog
 
     def __init__(
@@ -85,7 +85,7 @@ class LocalEngine:
             self._meta = self._claim_directories()
             self._log.find_logs()
             self._metadata_log = self._find_metadata_log()
-            self._metadata = MetadataController(
+            self._metadata = LocalController(
                 self._metadata_log, self._identity(self._meta, ()), self._config, random_uuid=random_uuid
             )
             self._metadata_log.check()

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage, TopicImage
+from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.records import MetadataRecord, encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.broker.metadata.state import MetadataState
@@ -121,10 +121,10 @@ def counting_uuids() -> Callable[[], bytes]:
     return lambda: next(numbers).to_bytes(16, "big")
 
 
-def start(store: MemoryStore | None = None, **settings: str) -> MetadataController:
+def start(store: MemoryStore | None = None, **settings: str) -> LocalController:
     """Start a controller, on a newly formatted store where none is given."""
     store = MemoryStore(format_records()) if store is None else store
-    controller = MetadataController(store, IDENTITY, config(**settings), random_uuid=counting_uuids())
+    controller = LocalController(store, IDENTITY, config(**settings), random_uuid=counting_uuids())
     controller.load()
     controller.begin()
     controller.register(IDENTITY)

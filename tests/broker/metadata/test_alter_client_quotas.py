@@ -24,7 +24,7 @@ STATE = state_of(quota({"user": "alice"}, "producer_byte_rate", 1000.0))
 
 def error_of(entity: dict[str, str | None], *changes: tuple[str, float | None], state: MetadataState = STATE) -> str:
     decision = decide_alter_client_quotas(state, [QuotaAlteration(entity, changes)])
-    ((answered, error),) = decision.answer
+    ((answered, error),) = decision.result
     assert answered == entity
     assert error is None or not decision.records
     return "" if error is None else error.name
@@ -46,7 +46,7 @@ def error_of(entity: dict[str, str | None], *changes: tuple[str, float | None], 
 def test_a_quota_that_can_be_is_recorded(entity: dict[str, str | None], key: str, value: float) -> None:
     decision = decide_alter_client_quotas(STATE, [QuotaAlteration(entity, [(key, value)])])
     assert decision.records == [quota(entity, key, value)]
-    assert decision.answer == [(entity, None)]
+    assert decision.result == [(entity, None)]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_a_quota_that_cannot_be_is_refused(entity: dict[str, str | None], key: s
 def test_what_is_so_already_is_not_recorded_again() -> None:
     changes = [("producer_byte_rate", 1000.0), ("consumer_byte_rate", None)]
     decision = decide_alter_client_quotas(STATE, [QuotaAlteration(ALICE, changes)])
-    assert (decision.records, decision.answer) == ([], [(ALICE, None)])
+    assert (decision.records, decision.result) == ([], [(ALICE, None)])
 
 
 def test_a_removal_is_recorded_and_leaves_nothing_behind() -> None:
@@ -105,7 +105,7 @@ def test_an_entity_that_is_named_twice_is_not_changed_and_the_others_are() -> No
         STATE,
         [QuotaAlteration(ALICE, changes), QuotaAlteration({"user": "bob"}, changes), QuotaAlteration(ALICE, changes)],
     )
-    assert [(entity["user"], error and error.name) for entity, error in decision.answer] == [
+    assert [(entity["user"], error and error.name) for entity, error in decision.result] == [
         ("alice", "INVALID_REQUEST"),
         ("bob", None),
     ]

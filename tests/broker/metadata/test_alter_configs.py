@@ -25,7 +25,7 @@ def decide(*alterations: ConfigAlteration) -> tuple[list[tuple[str, str | None]]
         (record.name, record.value) if isinstance(record, ConfigRecord) else (type(record).__name__, None)
         for record in decision.records
     ]
-    return changes, [None if error is None else error.name for error in decision.answer]
+    return changes, [None if error is None else error.name for error in decision.result]
 
 
 def test_only_what_changes_is_recorded() -> None:

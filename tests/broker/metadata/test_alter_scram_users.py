@@ -35,8 +35,8 @@ def upsertion(
 
 def outcome(*alterations: CredentialAlteration, state: MetadataState = STATE) -> dict[str, str | None]:
     decision = decide_alter_scram_users(state, alterations)
-    assert len(decision.records) == sum(error is None for error in decision.answer.values())
-    return {name: None if error is None else error.name for name, error in decision.answer.items()}
+    assert len(decision.records) == sum(error is None for error in decision.result.values())
+    return {name: None if error is None else error.name for name, error in decision.result.items()}
 
 
 def test_the_stored_keys_prove_the_password_of_rfc_7677() -> None:

@@ -15,16 +15,17 @@ from ottla.broker.metadata.alter_scram_users import (
     CredentialUpsertion,
     decide_alter_scram_users,
 )
-from ottla.broker.metadata.controller import METADATA_SHARD, MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.features import FORMAT_LEVELS
+from ottla.broker.metadata.local_controller import METADATA_SHARD, LocalController
 from ottla.broker.metadata.records import BeginTransactionRecord, TopicRecord, encode_record
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import format_records
 from ottla.broker.metadata.state import MetadataState
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
+from ottla.broker.runtime.time_slices import at_once
 from ottla.config.resource_type import ResourceType
 from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import InvalidTopicException, KafkaError, KafkaStorageError, PolicyViolation
@@ -46,7 +47,7 @@ from tests.support.turns import finish
 PRODUCER_IDS_TYPE, FEATURE_TYPE, REGISTER_TYPE = 15, 12, 0
 
 
-def snapshot_of(controller: MetadataController) -> list[bytes]:
+def snapshot_of(controller: LocalController) -> list[bytes]:
     """The whole state, as bytes that can be compared."""
     view = controller.view
     assert isinstance(view, MetadataState)
@@ -87,7 +88,7 @@ def test_a_change_is_seen_at_once_and_answered_when_durable() -> None:
 def test_validate_only_answers_and_changes_nothing() -> None:
     controller = start()
     committed = controller.create_topics([NewTopic("t")], validate_only=True)
-    assert isinstance(committed.answer["t"], CreatedTopic)
+    assert isinstance(committed.result["t"], CreatedTopic)
     assert committed.ticket is None
     assert controller.view.topic("t") is None
 
@@ -159,20 +160,20 @@ def test_changes_are_announced_once_with_what_they_are() -> None:
 def test_producer_ids_come_from_recorded_blocks_and_never_come_again() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
-    first = controller.next_producer_id()
-    assert (first.answer, first.ticket) == (0, store.tickets[-1])
-    assert controller.next_producer_id().ticket is store.tickets[-1], "the block may still be lost"
+    first = at_once(controller.next_producer_id())
+    assert (first.result, first.ticket) == (0, store.tickets[-1])
+    assert at_once(controller.next_producer_id()).ticket is store.tickets[-1], "the block may still be lost"
     store.tickets[-1].settle()
-    assert controller.next_producer_id().ticket is None
-    ids = [controller.next_producer_id().answer for _ in range(1_000)]
+    assert at_once(controller.next_producer_id()).ticket is None
+    ids = [at_once(controller.next_producer_id()).result for _ in range(1_000)]
     assert ids == list(range(3, 1_003))
     assert [value for value in store.values() if value[1] == PRODUCER_IDS_TYPE][1:], "a second block was recorded"
-    assert start(store).next_producer_id().answer == 2_000
+    assert at_once(start(store).next_producer_id()).result == 2_000
 
 
 def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> None:
     controller = start(offsets_topic_num_partitions="5")
-    controller.auto_create_topics([OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"])
+    at_once(controller.auto_create_topics_in_steps([OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"]))
     offsets, transactions, mine = (controller.view.topic(n) for n in (OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"))
     assert offsets is not None and transactions is not None and mine is not None
     assert len(offsets.partitions) == 5
@@ -188,7 +189,7 @@ def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> N
 
 def test_creating_too_many_topics_unasked_fails_each_of_them() -> None:
     controller = start(num_partitions="6000")
-    answer = controller.auto_create_topics(["a", "b"]).answer
+    answer = at_once(controller.auto_create_topics_in_steps(["a", "b"])).result
     assert [row.name for row in answer.values() if isinstance(row, KafkaError)] == ["POLICY_VIOLATION"] * 2
     assert controller.view.topic("a") is None
 
@@ -197,11 +198,11 @@ def test_topic_ids_are_never_reserved_ones() -> None:
     """Reserved ids, and those whose text begins with a dash, which command lines would take for an option."""
     offered = iter([bytes(16), bytes(15) + b"\x01", b"\xfb" + bytes(15), topic_id(5)])
     store = MemoryStore(format_records())
-    controller = MetadataController(store, IDENTITY, config(), random_uuid=lambda: next(offered))
+    controller = LocalController(store, IDENTITY, config(), random_uuid=lambda: next(offered))
     controller.load()
     controller.begin()
     controller.register(IDENTITY)
-    created = controller.create_topics([NewTopic("t")]).answer["t"]
+    created = controller.create_topics([NewTopic("t")]).result["t"]
     assert isinstance(created, CreatedTopic)
     assert created.topic_id == topic_id(5)
 
@@ -222,7 +223,7 @@ def test_a_snapshot_that_cannot_be_written_fails_no_change(caplog: pytest.LogCap
             raise OSError("no space left")
 
     controller = start(FullStore(format_records()), metadata_log_max_record_bytes_between_snapshots="1")
-    assert isinstance(controller.create_topics([NewTopic("t")]).answer["t"], CreatedTopic)
+    assert isinstance(controller.create_topics([NewTopic("t")]).result["t"], CreatedTopic)
     assert controller.view.topic("t") is not None
     assert "snapshot cannot be written" in caplog.text
 
@@ -241,7 +242,9 @@ def test_a_change_that_cannot_be_appended_changes_nothing() -> None:
     store.is_broken = True
     with pytest.raises(KafkaStorageError):
         controller.create_topics([NewTopic("t")])
-    assert [type(row) for row in controller.auto_create_topics(["u"]).answer.values()] == [KafkaStorageError]
+    assert [type(row) for row in at_once(controller.auto_create_topics_in_steps(["u"])).result.values()] == [
+        KafkaStorageError
+    ]
     assert list(controller.view.topic_names()) == []
 
 
@@ -253,9 +256,9 @@ def test_on_a_full_disk_only_what_makes_room_is_recorded() -> None:
     with pytest.raises(KafkaStorageError, match="disk is full"):
         controller.create_topics([NewTopic("u", 1, 1)])
     with pytest.raises(KafkaStorageError, match="disk is full"):
-        controller.next_producer_id()
-    assert [type(row) for row in controller.create_internal_topic("v").answer.values()] == [KafkaStorageError]
-    (deleted,) = controller.delete_topics([TopicReference(name="t")]).answer
+        at_once(controller.next_producer_id())
+    assert [type(row) for row in at_once(controller.create_internal_topic("v")).result.values()] == [KafkaStorageError]
+    (deleted,) = controller.delete_topics([TopicReference(name="t")]).result
     assert deleted.error is None
     assert list(controller.view.topic_names()) == []
 
@@ -280,7 +283,7 @@ def test_a_record_that_makes_no_sense_is_refused_and_nothing_is_written(value: b
     start(store)
     store.append(METADATA_SHARD, [StateRecord(None, value)], store.leader_epoch)
     before = len(store.batches)
-    controller = MetadataController(store, IDENTITY, config(), random_uuid=counting_uuids())
+    controller = LocalController(store, IDENTITY, config(), random_uuid=counting_uuids())
     with pytest.raises(MetadataRefused):
         controller.load()
     assert len(store.batches) == before
@@ -307,7 +310,7 @@ STEPS = st.lists(
 )
 
 
-def take_step(controller: MetadataController, step: str, name: str, number: int) -> None:
+def take_step(controller: LocalController, step: str, name: str, number: int) -> None:
     match step:
         case "create":
             controller.create_topics([NewTopic(name, number, 1, configs=[("retention.ms", str(number))])])
@@ -323,7 +326,7 @@ def take_step(controller: MetadataController, step: str, name: str, number: int)
             change = ("log.retention.ms", 0, str(number))
             controller.alter_configs([ConfigAlteration(ResourceType.BROKER, "", [change])])
         case "id":
-            controller.next_producer_id()
+            at_once(controller.next_producer_id())
         case "append":
             topic = controller.view.topic(name)
             if topic is not None:
@@ -356,7 +359,7 @@ def test_a_snapshot_and_its_tail_replay_to_what_the_whole_log_replays_to(steps: 
     from_all = MetadataState(IDENTITY.cluster_id, NODE_ID)
     for value in store.values():
         from_all.replay(value)
-    from_snapshot = MetadataController(store, IDENTITY, config(), random_uuid=counting_uuids())
+    from_snapshot = LocalController(store, IDENTITY, config(), random_uuid=counting_uuids())
     from_snapshot.load()
 
     assert sorted(snapshot_of(from_snapshot)) == sorted(from_all.snapshot_records()) == sorted(snapshot_of(controller))
@@ -364,7 +367,7 @@ def test_a_snapshot_and_its_tail_replay_to_what_the_whole_log_replays_to(steps: 
 
 def test_the_metadata_topic_is_never_a_topic() -> None:
     controller = start()
-    controller.auto_create_topics([METADATA_TOPIC])
+    at_once(controller.auto_create_topics_in_steps([METADATA_TOPIC]))
     assert controller.view.topic(METADATA_TOPIC) is None
     assert controller.view.topic_by_id(TopicId(bytes(15) + b"\x01")) is None
 
@@ -395,7 +398,7 @@ def test_very_many_topics_are_created_in_steps_as_they_are_at_once(validate_only
             assert yields > 300 * 4 / 32
         else:
             committed = controller.create_topics(topics, validate_only=validate_only)
-        answers.append([(name, str(outcome)) for name, outcome in committed.answer.items()])
+        answers.append([(name, str(outcome)) for name, outcome in committed.result.items()])
         assert (committed.ticket is None) == validate_only
     assert answers[0] == answers[1]
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
@@ -408,8 +411,8 @@ def test_a_topic_that_came_between_two_steps_keeps_a_colliding_one_away() -> Non
         next(steps)
     controller.create_topics([NewTopic("t_299", 1, 1)])
     committed, _ = finish(steps)
-    assert isinstance(committed.answer["t.299"], InvalidTopicException)
-    assert all(isinstance(committed.answer[f"t.{number}"], CreatedTopic) for number in range(299))
+    assert isinstance(committed.result["t.299"], InvalidTopicException)
+    assert all(isinstance(committed.result[f"t.{number}"], CreatedTopic) for number in range(299))
 
 
 def test_a_few_topics_are_created_by_one_batch() -> None:
@@ -433,7 +436,7 @@ def test_what_keeps_later_topics_from_being_created_is_told_of_them() -> None:
     fails_after(store, 2)
     topics = [NewTopic(f"t{number}", 63, 1) for number in range(4)]
     committed, _ = finish(controller.create_topics_in_steps(topics))
-    outcomes = list(committed.answer.values())
+    outcomes = list(committed.result.values())
     assert [isinstance(outcome, CreatedTopic) for outcome in outcomes] == [True, True, False, False]
     assert isinstance(outcomes[3], KafkaStorageError) and committed.ticket is store.tickets[-1]
     with pytest.raises(KafkaStorageError):
@@ -453,7 +456,7 @@ def test_very_many_topics_are_deleted_in_steps_as_they_are_at_once() -> None:
             assert yields > 100 / 8
         else:
             committed = controller.delete_topics(asked)
-        answers.append([(row.name, str(row.error)) for row in committed.answer])
+        answers.append([(row.name, str(row.error)) for row in committed.result])
     assert answers[0] == answers[1]
     assert snapshot_of(controllers[0]) == snapshot_of(controllers[1])
     assert {topic.name for topic in controllers[0].view.topics()} == {f"t{n}" for n in [*range(11), 99]}
@@ -466,6 +469,6 @@ def test_what_keeps_later_topics_from_being_deleted_is_told_of_them() -> None:
     fails_after(store, 1)
     asked = [TopicReference(f"t{number}") for number in range(20)]
     committed, _ = finish(controller.delete_topics_in_steps(asked))
-    assert [row.error is None for row in committed.answer] == [True] * 8 + [False] * 12
+    assert [row.error is None for row in committed.result] == [True] * 8 + [False] * 12
     with pytest.raises(KafkaStorageError):
         finish(controller.delete_topics_in_steps(asked))

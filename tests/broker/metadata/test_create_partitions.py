@@ -24,7 +24,7 @@ STATE = state_of(
 
 def outcome(count: int, assignments: Sequence[Sequence[int]] | None = None, name: str = "t") -> str | None:
     decision = decide_create_partitions(STATE, [GrownTopic(name, count, assignments)], directory_id=DIRECTORY_ID)
-    error = decision.answer[name]
+    error = decision.result[name]
     assert bool(decision.records) is (error is None)
     return None if error is None else error.name
 
@@ -58,14 +58,14 @@ def test_growth_is_checked_as_by_kafka(count: int, assignments: list[list[int]] 
 
 
 def test_an_unknown_topic_is_told_so_without_words() -> None:
-    error = decide_create_partitions(STATE, [GrownTopic("nope", 3)], directory_id=DIRECTORY_ID).answer["nope"]
+    error = decide_create_partitions(STATE, [GrownTopic("nope", 3)], directory_id=DIRECTORY_ID).result["nope"]
     assert error is not None
     assert (error.name, error.message) == ("UNKNOWN_TOPIC_OR_PARTITION", None)
 
 
 def test_a_topic_that_stands_twice_does_not_grow() -> None:
     decision = decide_create_partitions(STATE, [GrownTopic("t", 3), GrownTopic("t", 4)], directory_id=DIRECTORY_ID)
-    assert [error.name for error in decision.answer.values() if error is not None] == ["INVALID_REQUEST"]
+    assert [error.name for error in decision.result.values() if error is not None] == ["INVALID_REQUEST"]
     assert decision.records == []
 
 
@@ -85,6 +85,6 @@ def test_too_many_new_partitions_refuse_the_whole_request() -> None:
 def test_what_is_asked_for_a_topic_that_is_refused_does_not_count(
     refused: list[GrownTopic], error: type[KafkaError]
 ) -> None:
-    answer = decide_create_partitions(STATE, [*refused, GrownTopic("t", 3)], directory_id=DIRECTORY_ID).answer
+    answer = decide_create_partitions(STATE, [*refused, GrownTopic("t", 3)], directory_id=DIRECTORY_ID).result
     assert isinstance(answer[refused[0].name], error)
     assert answer["t"] is None

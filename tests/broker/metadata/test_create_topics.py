@@ -37,7 +37,7 @@ def decide(
     decision = decide_create_topics(
         state, topics, PLACEMENT, check_configs=accept, new_topic_id=lambda: TopicId(NEW_ID)
     )
-    return decision.records, decision.answer
+    return decision.records, decision.result
 
 
 def refusal(topic: NewTopic, state: MetadataState | None = None) -> str:

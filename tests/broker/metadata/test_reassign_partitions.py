@@ -15,6 +15,7 @@ from ottla.broker.metadata.records import (
     encode_record,
 )
 from ottla.broker.metadata.registration import format_records
+from ottla.broker.runtime.time_slices import at_once
 from tests.broker.metadata.harness import LEVEL, MemoryStore, start, state_of, topic_id
 
 T1, HERE, THERE = topic_id(1), b"h" * 16, b"t" * 16
@@ -35,7 +36,7 @@ STATE = state_of(*RECORDS)
 def outcome(partition: int, replicas: Sequence[int] | None, topic: str = "t", *, may_change: bool = True) -> str | None:
     asked = [Reassignment(topic, partition, replicas)]
     decision = decide_reassignments(STATE, asked, allow_replication_factor_change=may_change)
-    (error,) = decision.answer
+    (error,) = decision.result
     assert error is None or not decision.records
     return None if error is None else error.name
 
@@ -78,7 +79,7 @@ def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall(
     controller = start(store)
     before = controller.view.topic("t")
     assert before is not None
-    controller.reassign_partitions([Reassignment("t", 1, [1])], allow_replication_factor_change=True)
+    at_once(controller.reassign_partitions([Reassignment("t", 1, [1])], allow_replication_factor_change=True))
     after = controller.view.topic("t")
     assert after is not None
     moved = after.partitions[1]

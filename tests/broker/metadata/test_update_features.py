@@ -20,7 +20,7 @@ def levels(*updates: tuple[str, int, int], state: MetadataState = NEWEST, kraft_
     decision = decide_update_features(
         state, [FeatureUpdate(*one) for one in updates], kraft_version=kraft_version, min_insync_replicas=2
     )
-    assert list(decision.answer) == [name for name, _, _ in updates]
+    assert list(decision.result) == [name for name, _, _ in updates]
     return {one.name: one.feature_level for one in decision.records if isinstance(one, FeatureLevelRecord)}
 
 

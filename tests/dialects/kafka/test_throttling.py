@@ -4,6 +4,7 @@ import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.runtime.time_slices import at_once
 from ottla.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Peer
@@ -31,7 +32,9 @@ def connect(bench):
 
 
 def set_quota(bench, key, value, entity=None):
-    bench.broker.administration.alter_client_quotas([QuotaAlteration(entity or {"user": None}, [(key, value)])])
+    at_once(
+        bench.broker.administration.alter_client_quotas([QuotaAlteration(entity or {"user": None}, [(key, value)])])
+    )
 
 
 def flood(bench, talks, key, request):

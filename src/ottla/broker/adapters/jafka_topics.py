@@ -120,8 +120,8 @@ def take_over(metadata: MetadataController, logs: Sequence[TopicPartition]) -> N
         elif count > len(known.partitions):
             grown.append(GrownTopic(name, count))
     for is_dry_run in (True, False):
-        created = metadata.create_topics(new, validate_only=is_dry_run).answer
-        more = metadata.create_partitions(grown, validate_only=is_dry_run).answer
+        created = metadata.create_topics(new, validate_only=is_dry_run).result
+        more = metadata.create_partitions(grown, validate_only=is_dry_run).result
         for result in (*created.values(), *more.values()):
             if isinstance(result, KafkaError):
                 raise type(result)(f"a Jafka log cannot be taken over: {result}")
@@ -202,7 +202,7 @@ class JafkaTopics:
 
     def _track(self, committed: Committed[ResultT]) -> ResultT:
         self.metadata_ticket = committed.ticket or self.metadata_ticket
-        return committed.answer
+        return committed.result
 
     # -- messages -------------------------------------------------------------------------------------------------
 

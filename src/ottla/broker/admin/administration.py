@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from ottla.acls import Acl, AclFilter
 from ottla.broker.metadata.alter_acls import (
@@ -10,6 +11,7 @@ from ottla.broker.metadata.alter_acls import (
     DeleteAclsResults,
     decide_create_acls,
     decide_delete_acls,
+    match_acls,
 )
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults, decide_alter_client_quotas
 from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramResults, decide_alter_scram_users
@@ -47,27 +49,28 @@ class Administration:
 
     def update_features(
         self, updates: Sequence[FeatureUpdate], *, validate_only: bool = False
-    ) -> Committed[Sequence[str]]:
+    ) -> Steps[Committed[Sequence[str]]]:
         """Change feature levels, all or none. Raises `InvalidUpdateVersion`, `KafkaStorageError`."""
-        decision = decide_update_features(
+        decide = partial(
+            decide_update_features,
             self._metadata.view,
             updates,
             kraft_version=self._metadata.kraft_version,
             min_insync_replicas=self._metadata.settings.layers.broker.integer("min.insync.replicas"),
         )
-        return self._metadata.commit(decision, validate_only=validate_only)
+        return self._metadata.change(decide, validate_only=validate_only)
 
-    def unregister_broker(self, broker_id: int) -> Committed[None]:
+    def unregister_broker(self, broker_id: int) -> Steps[Committed[None]]:
         """Unregister a broker. Raises `BrokerIdNotRegistered`, `InvalidRequest` or `KafkaStorageError`."""
-        return self._metadata.commit(decide_unregister_broker(self._metadata.view, broker_id))
+        return self._metadata.change(partial(decide_unregister_broker, self._metadata.view, broker_id))
 
-    def unregister_controller(self, controller_id: int) -> Committed[None]:
+    def unregister_controller(self, controller_id: int) -> Steps[Committed[None]]:
         """Unregister a controller. Raises `ControllerIdNotRegistered`, `InvalidRequest` or `KafkaStorageError`."""
-        return self._metadata.commit(decide_unregister_controller(self._metadata.view, controller_id))
+        return self._metadata.change(partial(decide_unregister_controller, self._metadata.view, controller_id))
 
     def reassign_partitions(
         self, reassignments: Sequence[Reassignment], *, allow_replication_factor_change: bool
-    ) -> Committed[ReassignmentResults]:
+    ) -> Steps[Committed[ReassignmentResults]]:
         """Change partitions' replicas. Raises `KafkaStorageError`."""
         return self._metadata.reassign_partitions(
             reassignments, allow_replication_factor_change=allow_replication_factor_change
@@ -77,10 +80,10 @@ class Administration:
 
     def alter_client_quotas(
         self, alterations: Sequence[QuotaAlteration], *, validate_only: bool = False
-    ) -> Committed[QuotaResults]:
+    ) -> Steps[Committed[QuotaResults]]:
         """Change quotas. Raises `KafkaStorageError`."""
-        decision = decide_alter_client_quotas(self._metadata.view, alterations)
-        return self._metadata.commit(decision, validate_only=validate_only)
+        decide = partial(decide_alter_client_quotas, self._metadata.view, alterations)
+        return self._metadata.change(decide, validate_only=validate_only)
 
     def client_quotas(
         self, filters: Sequence[QuotaFilter], *, strict: bool
@@ -89,17 +92,19 @@ class Administration:
         quotas = self._metadata.view.client_quotas
         return [(entity, quotas.of(entity)) for entity in quotas.matching(filters, strict=strict)]
 
-    def create_acls(self, acls: Sequence[Acl]) -> Committed[CreateAclsResults]:
+    def create_acls(self, acls: Sequence[Acl]) -> Steps[Committed[CreateAclsResults]]:
         """Create ACLs. Raises `PolicyViolation`, `KafkaStorageError`."""
-        return self._metadata.commit(decide_create_acls(self._metadata.view, acls, random_uuid))
+        return self._metadata.change(partial(decide_create_acls, self._metadata.view, acls, random_uuid))
 
     def delete_acls(self, filters: Sequence[AclFilter]) -> Steps[Committed[DeleteAclsResults]]:
         """Delete the ACLs that match any filter. Raises `PolicyViolation`, `KafkaStorageError`."""
-        return self._metadata.commit((yield from decide_delete_acls(self._metadata.view.access_rules, filters)))
+        rules = self._metadata.view.access_rules
+        matches = yield from match_acls(rules, filters)
+        return (yield from self._metadata.change(partial(decide_delete_acls, rules, matches)))
 
-    def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Committed[ScramResults]:
+    def alter_scram_users(self, alterations: Sequence[CredentialAlteration]) -> Steps[Committed[ScramResults]]:
         """Set and delete SCRAM credentials. Raises `KafkaStorageError`."""
-        return self._metadata.commit(decide_alter_scram_users(self._metadata.view, alterations))
+        return self._metadata.change(partial(decide_alter_scram_users, self._metadata.view, alterations))
 
     # -- logs -----------------------------------------------------------------------------------------------------
 

@@ -36,21 +36,26 @@ def decide_create_acls(
     return Decision([acl_record(new_id(), acl) for acl in valid if not view.access_rules.ids_of(acl)], errors)
 
 
-def decide_delete_acls(rules: AccessRules, filters: Sequence[AclFilter]) -> Steps[Decision[DeleteAclsResults]]:
-    """Match one filter per step. An ACL is reported for every filter that matches it, and removed once."""
+def match_acls(rules: AccessRules, filters: Sequence[AclFilter]) -> Steps[DeleteAclsResults]:
+    """Match one filter per step. An ACL is reported for every filter that matches it."""
     results: DeleteAclsResults = []
-    matched: list[Acl] = []
+    count = 0
     for one in filters:
         found = rules.matching(one)
         if not all((one.resource, one.pattern, one.operation, one.permission)):
             results.append(InvalidRequest("The filter has an unknown resource, pattern, operation or permission type."))
-        elif len(matched) + len(found) > MAX_ACLS_PER_REQUEST:
+        elif count + len(found) > MAX_ACLS_PER_REQUEST:
             results.append(InvalidRequest(f"Cannot delete more than {MAX_ACLS_PER_REQUEST} ACLs in one request."))
         else:
             results.append(found)
-            matched += found
+            count += len(found)
         yield
-    # Ids are looked up last: Kafka refuses a log that removes an ACL twice, as two interleaved requests would.
+    return results
+
+
+def decide_delete_acls(rules: AccessRules, results: DeleteAclsResults) -> Decision[DeleteAclsResults]:
+    """Remove those of the matched ACLs that still exist: Kafka refuses a log that removes an ACL twice."""
+    matched = (acl for found in results if not isinstance(found, KafkaError) for acl in found)
     ids = [acl_id for acl in dict.fromkeys(matched) for acl_id in rules.ids_of(acl)]
     return Decision([RemoveAccessControlEntryRecord(id=acl_id) for acl_id in ids], results)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from ottla.broker.metadata.records import MetadataRecord
@@ -15,11 +15,15 @@ class Decision(NamedTuple, Generic[ResultT]):
     """Records to append as one batch, possibly none, and the result to return once they are durable."""
 
     records: Sequence[MetadataRecord]
-    answer: ResultT
+    result: ResultT
+
+
+Decide = Callable[[], Decision[ResultT]]
+"""Decides on the current metadata, without side effects: it is called again if another broker commits first."""
 
 
 class Committed(NamedTuple, Generic[ResultT]):
     """An appended and replayed decision. The response waits for `ticket`, if there is one."""
 
-    answer: ResultT
+    result: ResultT
     ticket: Ticket | None

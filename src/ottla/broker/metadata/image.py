@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla.broker.metadata.acls import AccessRules
 from ottla.broker.metadata.client_quotas import ClientQuotas
-from ottla.broker.metadata.records import DelegationTokenRecord
+from ottla.broker.metadata.records import BrokerFeature, DelegationTokenRecord
 from ottla.broker.metadata.scram_users import ScramUsers
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
 from ottla.config.resource_type import ResourceType
@@ -76,6 +76,7 @@ class BrokerImage(NamedTuple):
     is_fenced: bool
     in_controlled_shutdown: bool
     log_dirs: Sequence[bytes]
+    features: Sequence[BrokerFeature] = ()
 
 
 class MetadataView(Protocol):
@@ -87,6 +88,10 @@ class MetadataView(Protocol):
     @property
     def node_id(self) -> int:
         """This broker's own id."""
+
+    @property
+    def is_clustered(self) -> bool:
+        """Whether the brokers share their storage, so that any of them can lead any partition."""
 
     @property
     def features(self) -> Mapping[str, int]:

@@ -5,7 +5,6 @@ The rest of a block is skipped after a restart, so an id is never reused.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from ottla.broker.metadata.decision import Decision
@@ -35,18 +34,23 @@ def decide_producer_id_block(view: MetadataView, *, broker_epoch: int) -> Decisi
 
 
 class ProducerIds:
-    """Allocates this broker's producer ids. `next_block` records and returns a new block."""
+    """The unused rest of this broker's block."""
 
-    __slots__ = ("_end_id", "_next_block", "_next_id")
+    __slots__ = ("_end_id", "_next_id")
 
-    def __init__(self, next_block: Callable[[], ProducerIdBlock]) -> None:
-        self._next_block = next_block
+    def __init__(self) -> None:
         self._next_id = self._end_id = 0
 
-    def next_id(self) -> int:
-        """Return an id that is unique in the cluster."""
-        if self._next_id == self._end_id:
-            self._next_id, self._end_id = self._next_block()
-        producer_id = self._next_id
+    @property
+    def is_empty(self) -> bool:
+        return self._next_id == self._end_id
+
+    def refill(self, block: ProducerIdBlock) -> None:
+        self._next_id, self._end_id = block
+
+    def take(self) -> int | None:
+        """Return an id that is unique in the cluster, or None if the block is used up."""
+        if self.is_empty:
+            return None
         self._next_id += 1
-        return producer_id
+        return self._next_id - 1

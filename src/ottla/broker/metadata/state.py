@@ -79,25 +79,27 @@ class _Topic:
 
 
 class TopicChanges:
-    """The topics that replay created, deleted or reconfigured.
+    """The topics that replay created, deleted or reconfigured, and those in which it `moved` leaders or replicas.
 
     `reconfigures_all` means that broker configs changed, which are the defaults of every topic.
     """
 
-    __slots__ = ("created", "deleted", "reconfigured", "reconfigures_all")
+    __slots__ = ("created", "deleted", "moved", "reconfigured", "reconfigures_all")
 
     def __init__(self) -> None:
         self.created: list[str] = []
         self.deleted: list[TopicImage] = []
         self.reconfigured: list[str] = []
+        self.moved: set[str] = set()
         self.reconfigures_all = False
 
 
 class MetadataState:
     """All of the cluster's metadata as of the last replayed record; `image.MetadataView` is its read side."""
 
-    def __init__(self, cluster_id: str, node_id: int) -> None:
+    def __init__(self, cluster_id: str, node_id: int, *, is_clustered: bool = False) -> None:
         self.cluster_id = cluster_id
+        self.is_clustered = is_clustered
         self.node_id = node_id
         self.features: dict[str, int] = {}
         self.next_producer_id = 0
@@ -334,6 +336,7 @@ class MetadataState:
             raise MetadataRefused(f"the metadata changes the unknown partition {topic.name}-{record.partition_id}")
         topic.partitions[record.partition_id] = changed_partition(partition, record)
         topic.image = None
+        self.changes.moved.add(topic.name)
         if record.leader != NO_LEADER_CHANGE:
             self._raised.discard((topic.topic_id, record.partition_id))
 
@@ -358,7 +361,7 @@ class MetadataState:
         topic = self._by_name.get(record.resource_name)
         if record.resource_type == ResourceType.TOPIC and topic is not None:
             topic.image = None
-            if record.resource_name not in self.changes.reconfigured:
+            if topic.partitions and topic.name not in self.changes.reconfigured:  # a new topic has none yet
                 self.changes.reconfigured.append(record.resource_name)
 
     def _set_producer_ids(self, record: ProducerIdsRecord, raw: bytes) -> None:
@@ -455,4 +458,5 @@ def _broker_image(record: RegisterBrokerRecord) -> BrokerImage:
         is_fenced=record.fenced,
         in_controlled_shutdown=record.in_controlled_shutdown,
         log_dirs=list(record.log_dirs),
+        features=record.features,
     )

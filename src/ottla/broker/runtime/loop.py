@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from ottla.broker.runtime.async_fsync import AsyncFsync
+from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
 
@@ -115,3 +116,10 @@ class LoopTimers(Timers):
             deadline = self.next_deadline()
             if deadline is not None:
                 self._arm(deadline)
+
+
+def run_steps(time_slices: TimeSlices, steps: Steps[T]) -> asyncio.Future[T]:
+    """Start steps for a coroutine to await. They run to completion even if it is cancelled."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    time_slices.run(steps, future.set_result, future.set_exception)
+    return asyncio.shield(future)

@@ -11,8 +11,10 @@ from typing import Final
 from ottla.broker.metadata.alter_scram_users import MAX_ITERATIONS, CredentialUpsertion, decide_alter_scram_users
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.broker.metadata.scram_users import ScramMechanism
+from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.delegation_tokens import DelegationTokens
 from ottla.clock import Clock
 from ottla.config.values import ConfigError
@@ -49,24 +51,29 @@ class MetadataCredentials:
         return owner, b64encode(self._tokens.hmac(token)).decode()
 
 
-def create_initial_users(metadata: MetadataController, text: str) -> None:
+def create_initial_users(metadata: MetadataController, text: str) -> Steps[None]:
     """Store the users of `ottla.scram.initial.users`, unless any SCRAM user exists. Raises `ConfigError`.
 
     `text` lists credentials in the syntax of `kafka-storage.sh format --add-scram`.
     """
-    if any(metadata.view.scram_users):
-        return
+    committed = yield from metadata.change(lambda: _decide_initial_users(metadata.view, text))
+    if committed.result:
+        _log.info("created the initial SCRAM users: %s", ", ".join(metadata.view.scram_users))
+
+
+def _decide_initial_users(view: MetadataView, text: str) -> Decision[bool]:
+    if any(view.scram_users):
+        return Decision((), False)
     if re.sub(_ENTRY, "", text):
         raise ConfigError(f"{INITIAL_USERS}: expected entries such as SCRAM-SHA-512=[name=admin,password=secret]")
     records: list[MetadataRecord] = []
     for entry in re.finditer(_ENTRY, text):
         fields = {key: quoted or bare for key, quoted, bare in re.findall(_FIELD, entry["fields"])}
-        added, errors = decide_alter_scram_users(metadata.view, [_upsertion(entry["mechanism"], fields)])
+        added, errors = decide_alter_scram_users(view, [_upsertion(entry["mechanism"], fields)])
         if error := errors[fields["name"]]:
             raise ConfigError(f"{INITIAL_USERS}: {error}")
         records += added
-    metadata.commit(Decision(records, None))
-    _log.info("created the initial SCRAM users: %s", ", ".join(metadata.view.scram_users))
+    return Decision(records, True)
 
 
 def _upsertion(mechanism: str, fields: dict[str, str]) -> CredentialUpsertion:

@@ -12,6 +12,7 @@ from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed, Decision
 from ottla.broker.metadata.features import METADATA_VERSION
 from ottla.broker.metadata.records import DelegationTokenRecord, RemoveDelegationTokenRecord
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.clock import Clock, Timers
 from ottla.config.values import INT64_MAX
 from ottla.errors import (
@@ -20,7 +21,6 @@ from ottla.errors import (
     DelegationTokenNotFound,
     DelegationTokenOwnerMismatch,
     InvalidRequest,
-    KafkaError,
     UnsupportedVersion,
 )
 from ottla.model import format_uuid
@@ -63,7 +63,7 @@ class DelegationTokens:
 
     def create(
         self, owner: str, requester: str, renewers: Sequence[str], max_lifetime_ms: int
-    ) -> Committed[DelegationTokenRecord]:
+    ) -> Steps[Committed[DelegationTokenRecord]]:
         """Issue a token. A lifetime that is not positive means the configured maximum."""
         self._check_enabled()
         if self._metadata.view.features.get(METADATA_VERSION, 0) < TOKENS_METADATA_VERSION:
@@ -81,15 +81,18 @@ class DelegationTokens:
             token_id=format_uuid(random_uuid()),
         )
         token = _expiring_at(token, now + self._config.integer("delegation.token.expiry.time.ms"))
-        return self._metadata.commit(Decision([token], token), needs_space=True)
+        return self._metadata.change(lambda: Decision([token], token), needs_space=True)
 
-    def renew(self, principal: str, secret: bytes, period_ms: int) -> Committed[int]:
+    def renew(self, principal: str, secret: bytes, period_ms: int) -> Steps[Committed[int]]:
         """Extend a token by at most `delegation.token.expiry.time.ms`. The result is its new expiry time."""
         period_ms = _at_most(period_ms, self._config.integer("delegation.token.expiry.time.ms"))
         return self.expire(principal, secret, period_ms)
 
-    def expire(self, principal: str, secret: bytes, period_ms: int) -> Committed[int]:
+    def expire(self, principal: str, secret: bytes, period_ms: int) -> Steps[Committed[int]]:
         """Let a token expire after a period, or remove it if that is negative. The result is its expiry time."""
+        return self._metadata.change(lambda: self._decide_expiry(principal, secret, period_ms))
+
+    def _decide_expiry(self, principal: str, secret: bytes, period_ms: int) -> Decision[int]:
         token = next((token for token in self.all() if hmac.compare_digest(self.hmac(token), secret)), None)
         if token is None:
             raise DelegationTokenNotFound
@@ -97,27 +100,29 @@ class DelegationTokens:
             raise DelegationTokenOwnerMismatch
         now = self._clock.wall_ms()
         if period_ms < 0:
-            return self._metadata.commit(Decision([RemoveDelegationTokenRecord(token_id=token.token_id)], now))
+            return Decision([RemoveDelegationTokenRecord(token_id=token.token_id)], now)
         if self._is_expired(token):
             raise DelegationTokenExpired
         token = _expiring_at(token, now + period_ms)
-        return self._metadata.commit(Decision([token], token.expiration_timestamp))
+        return Decision([token], token.expiration_timestamp)
 
-    def schedule_removal(self, timers: Timers) -> None:
+    def schedule_removal(self, timers: Timers, time_slices: TimeSlices) -> None:
         """Remove expired tokens every `delegation.token.expiry.check.interval.ms`."""
 
         def remove() -> None:
-            self.schedule_removal(timers)
-            expired = [
-                RemoveDelegationTokenRecord(token_id=one.token_id) for one in self.all() if self._is_expired(one)
-            ]
-            try:
-                self._metadata.commit(Decision(expired, None))
-            except KafkaError as error:
-                _log.warning("cannot remove expired delegation tokens: %s", error)
+            self.schedule_removal(timers, time_slices)
+            time_slices.run(
+                self._metadata.change(self._decide_removal),
+                lambda _: None,
+                lambda error: _log.warning("cannot remove expired delegation tokens: %s", error),
+            )
 
         interval = self._config.integer("delegation.token.expiry.check.interval.ms") / 1000
         timers.call_at(self._clock.monotonic() + interval, remove)
+
+    def _decide_removal(self) -> Decision[None]:
+        expired = [RemoveDelegationTokenRecord(token_id=one.token_id) for one in self.all() if self._is_expired(one)]
+        return Decision(expired, None)
 
     def _is_expired(self, token: DelegationTokenRecord) -> bool:
         return token.expiration_timestamp < self._clock.wall_ms()

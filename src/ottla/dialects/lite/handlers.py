@@ -109,7 +109,7 @@ def _create(request: CreateTopic, broker: Broker, reply: Reply) -> None:
     if (topic := broker.find_topic(request.topic)) is not None:
         return reply(struct.pack(">I", len(topic.partitions)))
     committed = broker.metadata.create_topics([NewTopic(request.topic, request.partitions)])
-    created = committed.answer[request.topic]
+    created = committed.result[request.topic]
     if not isinstance(created, CreatedTopic):
         raise created
     _when_durable(committed.ticket, struct.pack(">I", created.num_partitions), reply)

@@ -11,6 +11,7 @@ import pytest
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.runtime.time_slices import at_once
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers import (
@@ -100,7 +101,7 @@ def bench(tmp_path: Path) -> Bench:
 
 def settled_with_failure(bench: Bench, module: Any, request: Any, version: int) -> Any:
     """Return the answer to a request whose records never became durable."""
-    later = module.handle(request, bench.context(version))
+    later = bench.begin(module.handle(request, bench.context(version)))
     bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
     return later.response
 
@@ -319,7 +320,7 @@ def test_rules_of_no_kind_end_the_connection(bench: Bench) -> None:
 
 @pytest.mark.parametrize(("version", "requester"), [(2, ""), (3, "ANONYMOUS")])
 def test_nobody_gets_a_token(bench: Bench, version: int, requester: str) -> None:
-    response = delegation_tokens.create(CreateDelegationTokenRequest(), bench.context(version))
+    response = bench.begin(delegation_tokens.create(CreateDelegationTokenRequest(), bench.context(version)))
     assert (response.error_code, response.principal_name, response.token_requester_principal_name) == (
         64,
         "ANONYMOUS",
@@ -344,7 +345,7 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
     throttle = "replica.alter.log.dirs.io.max.bytes.per.second"
 
     def limit(broker: Broker, rate: int) -> None:
-        broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])])
+        at_once(broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])]))
 
     def ask(broker: Broker, path: Path, topic: str) -> int:
         asked = [AlterReplicaLogDir(path=str(path), topics=[AlterReplicaLogDirTopic(name=topic, partitions=[0])])]

@@ -66,7 +66,7 @@ def test_a_setting_of_all_brokers_reaches_topics_that_set_nothing(bench: Bench) 
 def test_validating_changes_nothing(bench: Bench) -> None:
     request = setting(TOPIC, "t", "retention.ms", "5000")
     request.validate_only = True
-    (row,) = incremental_alter_configs.handle(request, bench.context(1)).responses  # type: ignore[union-attr]
+    (row,) = bench.begin(incremental_alter_configs.handle(request, bench.context(1))).responses
     assert row.error_code == NONE
     assert described(bench, TOPIC, "t", "retention.ms")[1] == 5
 

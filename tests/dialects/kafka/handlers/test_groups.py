@@ -9,6 +9,7 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.update_features import FeatureUpdate
+from ottla.broker.runtime.time_slices import at_once
 from ottla.dialects.kafka.handlers import (
     consumer_group_describe,
     delete_groups,
@@ -146,7 +147,7 @@ def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(be
 
 def test_a_cluster_without_consumer_groups_describes_none(bench: Bench) -> None:
     """Where `group.version` is 0, the answer is not that the group is unknown."""
-    bench.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)])
+    at_once(bench.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)]))
     request = ConsumerGroupDescribeRequest(group_ids=["g", ""])
     codes = [row.error_code for row in bench.ask(consumer_group_describe, request, 1).groups]
     assert codes == [UNSUPPORTED_VERSION, UNSUPPORTED_VERSION]

@@ -59,7 +59,7 @@ def create(request: CreateAclsRequest, context: RequestContext) -> Steps[Settled
     if context.authorizer is None:
         return fail(_no_authorizer())
     try:
-        errors, ticket = context.broker.administration.create_acls(acls)
+        errors, ticket = yield from context.broker.administration.create_acls(acls)
     except KafkaError as error:
         return fail(error)
     results = yield from map_in_steps(errors, _creation_result)

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
+from ottla.broker.runtime.time_slices import Steps
 from ottla.config.alter import Operation
 from ottla.dialects.kafka.handlers.config_changes import alter, error_message
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_configs import (
     AlterConfigsRequest,
@@ -17,7 +18,7 @@ from ottla.protocol.messages.alter_configs import (
 )
 
 
-def handle(request: AlterConfigsRequest, context: RequestContext) -> AlterConfigsResponse | DeferredResponse:
+def handle(request: AlterConfigsRequest, context: RequestContext) -> Steps[Settled]:
     alterations = [
         ConfigAlteration(
             resource.resource_type,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ottla.broker.metadata.reassign_partitions import Reassignment
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_partition_reassignments import (
     AlterPartitionReassignmentsRequest,
@@ -16,9 +17,7 @@ from ottla.protocol.messages.alter_partition_reassignments import (
 )
 
 
-def handle(
-    request: AlterPartitionReassignmentsRequest, context: RequestContext
-) -> AlterPartitionReassignmentsResponse | DeferredResponse:
+def handle(request: AlterPartitionReassignmentsRequest, context: RequestContext) -> Steps[Settled]:
     if not request.topics:
         response = _response(request, ())
         response.error_message = ""
@@ -29,14 +28,14 @@ def handle(
         for partition in topic.partitions
     ]
     try:
-        committed = context.broker.administration.reassign_partitions(
+        committed = yield from context.broker.administration.reassign_partitions(
             requested, allow_replication_factor_change=request.allow_replication_factor_change
         )
     except KafkaError as error:
         return _response(request, [error] * len(requested))
     return when_durable(
         committed.ticket,
-        _response(request, committed.answer),
+        _response(request, committed.result),
         lambda error: _response(request, [error] * len(requested)),
     )
 

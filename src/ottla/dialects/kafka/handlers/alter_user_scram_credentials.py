@@ -8,8 +8,9 @@ from ottla.broker.metadata.alter_scram_users import (
     CredentialUpsertion,
     ScramResults,
 )
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_user_scram_credentials import (
     AlterUserScramCredentialsRequest,
@@ -18,19 +19,17 @@ from ottla.protocol.messages.alter_user_scram_credentials import (
 )
 
 
-def handle(
-    request: AlterUserScramCredentialsRequest, context: RequestContext
-) -> AlterUserScramCredentialsResponse | DeferredResponse:
+def handle(request: AlterUserScramCredentialsRequest, context: RequestContext) -> Steps[Settled]:
     alterations = _alterations(request)
 
     def refuse(error: KafkaError) -> AlterUserScramCredentialsResponse:
         return _response({alteration.name: error for alteration in alterations})
 
     try:
-        committed = context.broker.administration.alter_scram_users(alterations)
+        committed = yield from context.broker.administration.alter_scram_users(alterations)
     except KafkaError as error:
         return refuse(error)
-    return when_durable(committed.ticket, _response(committed.answer), refuse)
+    return when_durable(committed.ticket, _response(committed.result), refuse)
 
 
 def _alterations(request: AlterUserScramCredentialsRequest) -> list[CredentialAlteration]:

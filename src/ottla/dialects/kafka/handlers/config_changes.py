@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 
 from ottla.acls import Operation
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+from ottla.broker.runtime.time_slices import Steps
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.durable import ResponseT, when_durable
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import ClusterAuthorizationFailed, KafkaError
 
 
@@ -19,7 +20,7 @@ def alter(
     respond: Callable[[AlterConfigsResults], ResponseT],
     *,
     validate_only: bool,
-) -> ResponseT | DeferredResponse:
+) -> Steps[Settled]:
     """Apply the authorized alterations. `respond` builds the response from one result per alteration."""
     denials = [_denial(one, context) for one in alterations]
     allowed = [one for one, denial in zip(alterations, denials, strict=True) if denial is None]
@@ -28,10 +29,10 @@ def alter(
         return respond([denial or error for denial in denials])
 
     try:
-        committed = context.broker.alter_configs(allowed, validate_only=validate_only)
+        committed = yield from context.broker.alter_configs(allowed, validate_only=validate_only)
     except KafkaError as error:
         return fail(error)
-    results = iter(committed.answer)
+    results = iter(committed.result)
     return when_durable(committed.ticket, respond([denial or next(results) for denial in denials]), fail)
 
 

@@ -8,9 +8,10 @@ from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.create_partitions import GrownTopic
+from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.quotas import MUTATIONS
 from ottla.dialects.kafka.durable import when_durable
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
     KafkaError,
     RequestTimedOut,
@@ -27,7 +28,7 @@ from ottla.protocol.messages.create_partitions import (
 QUOTA_ERROR_FROM_VERSION: Final = 3
 
 
-def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreatePartitionsResponse | DeferredResponse:
+def handle(request: CreatePartitionsRequest, context: RequestContext) -> Steps[Settled]:
     names = Counter(topic.name for topic in request.topics)
     if request.timeout_ms <= 0 and 1 in names.values():  # Kafka ignores the timeout if all are duplicates
         return _response(dict.fromkeys(names, RequestTimedOut()))
@@ -40,21 +41,21 @@ def handle(request: CreatePartitionsRequest, context: RequestContext) -> CreateP
         return _response(dict.fromkeys(names, error) | rejected)
 
     try:
-        rejected |= _over_quota(topics, context)
-        committed = context.broker.metadata.create_partitions(
+        rejected |= yield from _over_quota(topics, context)
+        committed = yield from context.broker.metadata.create_partitions_in_steps(
             [topic for topic in topics if topic.name not in rejected], validate_only=request.validate_only
         )
     except KafkaError as error:
         return fail(error)
-    return when_durable(committed.ticket, _response({**committed.answer, **rejected}), fail)
+    return when_durable(committed.ticket, _response({**committed.result, **rejected}), fail)
 
 
-def _over_quota(topics: list[GrownTopic], context: RequestContext) -> dict[str, KafkaError]:
+def _over_quota(topics: list[GrownTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
     """Charge the valid changes to the mutation quota, and return those that exceed it."""
     quota, broker = context.quota, context.broker
     if quota is None or not quota.is_limited(MUTATIONS):
         return {}
-    errors = broker.metadata.create_partitions(topics, validate_only=True).answer
+    errors, _ = yield from broker.metadata.create_partitions_in_steps(topics, validate_only=True)
     may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
     return {
         topic.name: ThrottlingQuotaExceeded()

@@ -51,7 +51,7 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
         committed = yield from metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
     except KafkaError as error:
         return _refusal(request, error)
-    rows = yield from map_in_steps({**committed.answer, **rejected}.items(), partial(_row, context))
+    rows = yield from map_in_steps({**committed.result, **rejected}.items(), partial(_row, context))
     response = CreateTopicsResponse(topics=rows)
     return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
 
@@ -72,7 +72,7 @@ def _over_quota(topics: list[NewTopic], context: RequestContext) -> Steps[dict[s
     may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
     return {
         name: ThrottlingQuotaExceeded()
-        for name, topic in validated.answer.items()
+        for name, topic in validated.result.items()
         if isinstance(topic, CreatedTopic) and not quota.admit_mutation(topic.num_partitions, may_reject=may_reject)
     }
 

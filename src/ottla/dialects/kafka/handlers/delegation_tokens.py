@@ -8,6 +8,7 @@ from typing import Final
 from ottla.acls import ANONYMOUS, Operation, Resource
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.records import DelegationTokenRecord
+from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.delegation_tokens import DelegationTokens, involves
 from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled
@@ -31,7 +32,7 @@ NO_TIMESTAMP: Final = -1
 REQUESTER_FROM_VERSION: Final = 3
 
 
-def create(request: CreateDelegationTokenRequest, context: RequestContext) -> Settled:
+def create(request: CreateDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
     owner = requester = context.principal
     if request.owner_principal_name:
         owner = f"{request.owner_principal_type or ''}:{request.owner_principal_name}"
@@ -50,7 +51,7 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> Se
         if any(renewer.principal_type != "User" for renewer in request.renewers):
             raise InvalidPrincipalType
         renewers = [f"User:{renewer.principal_name}" for renewer in request.renewers]
-        token, ticket = tokens.create(owner, requester, renewers, request.max_lifetime_ms)
+        token, ticket = yield from tokens.create(owner, requester, renewers, request.max_lifetime_ms)
     except KafkaError as error:
         return refuse(error)
     response = CreateDelegationTokenResponse(
@@ -64,14 +65,14 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> Se
     return when_durable(ticket, response, refuse)
 
 
-def renew(request: RenewDelegationTokenRequest, context: RequestContext) -> Settled:
+def renew(request: RenewDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
     return _change_expiry(
         RenewDelegationTokenResponse,
         lambda: _tokens(context).renew(context.principal, request.hmac, request.renew_period_ms),
     )
 
 
-def expire(request: ExpireDelegationTokenRequest, context: RequestContext) -> Settled:
+def expire(request: ExpireDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
     return _change_expiry(
         ExpireDelegationTokenResponse,
         lambda: _tokens(context).expire(context.principal, request.hmac, request.expiry_time_period_ms),
@@ -102,14 +103,14 @@ def _tokens(context: RequestContext) -> DelegationTokens:
 
 def _change_expiry(
     response_type: type[RenewDelegationTokenResponse | ExpireDelegationTokenResponse],
-    change: Callable[[], Committed[int]],
-) -> Settled:
+    change: Callable[[], Steps[Committed[int]]],
+) -> Steps[Settled]:
     def refuse(error: KafkaError) -> RenewDelegationTokenResponse | ExpireDelegationTokenResponse:
         timestamp = NO_TIMESTAMP if isinstance(error, DelegationTokenRequestNotAllowed) else 0
         return response_type(error_code=error.code, expiry_timestamp_ms=timestamp)
 
     try:
-        expiry, ticket = change()
+        expiry, ticket = yield from change()
     except KafkaError as error:
         return refuse(error)
     return when_durable(ticket, response_type(expiry_timestamp_ms=expiry), refuse)

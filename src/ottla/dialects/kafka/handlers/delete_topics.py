@@ -42,7 +42,7 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
         committed = yield from context.broker.metadata.delete_topics_in_steps(allowed)
     except KafkaError as failure:
         return _refused(references, failure)
-    response = DeleteTopicsResponse(responses=(yield from map_in_steps([*committed.answer, *rejected.values()], _row)))
+    response = DeleteTopicsResponse(responses=(yield from map_in_steps([*committed.result, *rejected.values()], _row)))
     return when_durable(committed.ticket, response, lambda error: _refused(references, error))
 
 

@@ -49,7 +49,7 @@ def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Se
     if request.key_type == SHARE and (denied := denial(context, Operation.CLUSTER_ACTION, Resource.CLUSTER)):
         return (yield from error_response_in_steps(request, context.api_version, denied))
     topic = TOPICS.get(request.key_type)
-    ticket = None if topic is None else context.broker.create_coordinator_topic(topic)
+    ticket = None if topic is None else (yield from context.broker.create_coordinator_topic(topic))
     if context.api_version < BATCHES_FROM_VERSION:
         found = _find(request.key_type, request.key, context)
         return when_durable(ticket, _only(found), lambda error: _only(_Found(NO_NODE, error)))

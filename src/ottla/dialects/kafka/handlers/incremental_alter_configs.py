@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from functools import partial
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.config_changes import alter, error_message
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.incremental_alter_configs import (
     AlterConfigsResourceResponse,
@@ -16,9 +17,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
 )
 
 
-def handle(
-    request: IncrementalAlterConfigsRequest, context: RequestContext
-) -> IncrementalAlterConfigsResponse | DeferredResponse:
+def handle(request: IncrementalAlterConfigsRequest, context: RequestContext) -> Steps[Settled]:
     alterations = [
         ConfigAlteration(
             resource.resource_type,

@@ -1,0 +1,190 @@
+"""The controller of a single broker, the only writer of its `__cluster_metadata` log.
+
+A decision's records are appended as one batch and replayed immediately, so that the next decision sees them. The
+response waits for the ticket. Startup calls `load`, `begin` and `register`, in that order.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, Protocol
+
+from ottla.broker.metadata.control import kraft_version_level, quorum_voter
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.decision import Committed, Decide, ResultT
+from ottla.broker.metadata.quorum import QuorumImage
+from ottla.broker.metadata.records import (
+    AbortTransactionRecord,
+    MetadataRecord,
+    PartitionChangeRecord,
+    encode_record,
+)
+from ottla.broker.metadata.refusal import MetadataRefused
+from ottla.broker.metadata.registration import (
+    BrokerIdentity,
+    bootstrap_records,
+    leadership_records,
+    registration_record,
+    unfence_record,
+)
+from ottla.broker.metadata.snapshot_timer import SnapshotTimer
+from ottla.broker.metadata.state import MetadataState
+from ottla.broker.runtime.time_slices import Steps
+from ottla.clock import Clock, Timers
+from ottla.config.broker_config import BrokerConfig
+from ottla.engine import Shard, StateRecord, StateStore, Ticket
+from ottla.errors import KafkaStorageError
+from ottla.model import METADATA_TOPIC, TopicId
+
+_log = logging.getLogger(__name__)
+
+METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
+
+
+class MetadataStore(StateStore, Protocol):
+    """A state store that also reports the position and quorum state of the metadata log."""
+
+    @property
+    def next_offset(self) -> int: ...
+
+    @property
+    def leader_epoch(self) -> int: ...
+
+    @property
+    def high_watermark(self) -> int: ...
+
+    @property
+    def kraft_version(self) -> bytes | None:
+        """The value of the log's KRaftVersionRecord."""
+
+    @property
+    def voters(self) -> bytes | None:
+        """The value of the log's VotersRecord."""
+
+    @property
+    def record_bytes_since_snapshot(self) -> int: ...
+
+    def has_room(self) -> bool:
+        """Return False if only the disk space reserved for deletions and config changes is left."""
+
+    def become_leader(self) -> int:
+        """Begin a new epoch and return it. Everything must have been loaded."""
+
+
+class LocalController(MetadataController):
+    """A controller whose changes never wait or conflict."""
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        identity: BrokerIdentity,
+        config: BrokerConfig,
+        *,
+        random_uuid: Callable[[], bytes],
+    ) -> None:
+        super().__init__(
+            MetadataState(identity.cluster_id, identity.node_id), identity, config, random_uuid=random_uuid
+        )
+        self._store = store
+        self._max_record_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
+        self._epoch = 0
+        self._snapshot_timer: SnapshotTimer | None = None
+
+    @property
+    def features_epoch(self) -> int:
+        return self._store.next_offset - 1
+
+    @property
+    def kraft_version(self) -> int:
+        return kraft_version_level(self._store.kraft_version)
+
+    @property
+    def quorum(self) -> QuorumImage:
+        node_id, store = self._identity.node_id, self._store
+        voter = quorum_voter(store.voters, node_id, self._identity.directory_id)
+        return QuorumImage(node_id, store.leader_epoch, store.high_watermark, store.next_offset, voter)
+
+    # -- startup --
+
+    def load(self) -> None:
+        """Replay the stored metadata without writing. Raises `MetadataRefused` or `KafkaStorageError`."""
+        for batch in self._store.load(METADATA_SHARD):
+            for offset, record in enumerate(batch.records, batch.base_offset):
+                if record.value is None:
+                    raise MetadataRefused(f"the metadata record at offset {offset} is empty")
+                self._replay_stored(offset, record.value)
+        self._state.take_changes()
+        self._apply_settings()
+
+    def begin(self) -> None:
+        """Begin a new epoch, bootstrap a new cluster, and abort an incomplete metadata transaction."""
+        is_new_cluster = self._store.next_offset == 0
+        self._epoch = self._store.become_leader()
+        if is_new_cluster:
+            self._append(bootstrap_records(self._state.features))
+        if self._state.is_in_transaction:
+            self._append([AbortTransactionRecord(reason="the controller stopped during the transaction")])
+        self._state.raise_leader_epochs()
+
+    def register(self, identity: BrokerIdentity) -> None:
+        """Register and unfence this broker with the listeners in `identity`."""
+        self._identity = identity
+        self._broker_epoch = self._store.next_offset
+        self._append([registration_record(identity, broker_epoch=self._broker_epoch)])
+        self._append([unfence_record(identity.node_id, broker_epoch=self._broker_epoch)])
+
+    def watch_snapshot_age(self, timers: Timers, clock: Clock) -> None:
+        """Start writing snapshots by age, if configured."""
+        interval_ms = self.settings.layers.broker.integer("metadata.log.max.snapshot.interval.ms")
+        if interval_ms > 0:
+            self._snapshot_timer = SnapshotTimer(timers, clock, interval_ms, self._try_snapshot)
+            if self._store.record_bytes_since_snapshot:
+                self._snapshot_timer.note_append()
+
+    # -- append and replay --
+
+    def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
+        yield from ()
+        records, result = decide()
+        for record in records:
+            if isinstance(record, PartitionChangeRecord):
+                self.write_leader_epoch(TopicId(record.topic_id), record.partition_id)
+        return Committed(result, self._append(records, needs_space=needs_space) if records else None)
+
+    def write_leader_epoch(self, topic_id: TopicId, partition: int) -> Ticket | None:
+        if not self._state.has_unwritten_epoch(topic_id, partition):
+            return None
+        recorded = self._state.recorded_partition(topic_id, partition)
+        assert recorded is not None, "a raised epoch belongs to a partition"
+        return self._append(leadership_records(topic_id, recorded, self._identity.node_id), needs_space=True)
+
+    def _append(self, records: Sequence[MetadataRecord], *, needs_space: bool = False) -> Ticket:
+        if needs_space and not self._store.has_room():
+            raise KafkaStorageError("The disk is full: only topic deletions and config changes are accepted.")
+        version = self._state.metadata_version
+        values = [encode_record(record, version) for record in records]
+        ticket = self._store.append(METADATA_SHARD, [StateRecord(None, value) for value in values], self._epoch)
+        for value in values:
+            self._state.replay(value)
+        self._notify_listener()
+        if self._snapshot_timer is not None:
+            self._snapshot_timer.note_append()
+        if self._store.record_bytes_since_snapshot >= self._max_record_bytes:
+            self._try_snapshot()
+        return ticket
+
+    def _try_snapshot(self) -> None:
+        try:
+            self.snapshot()
+        except OSError:  # the log still has the records; the next change or timer retries
+            _log.exception("the metadata snapshot cannot be written")
+
+    def snapshot(self) -> None:
+        """Write a snapshot, so that earlier records can be deleted."""
+        self._store.snapshot(METADATA_SHARD, self._snapshot_records())
+        if self._snapshot_timer is not None:
+            self._snapshot_timer.note_snapshot()
+
+    def _snapshot_records(self) -> Iterator[StateRecord]:
+        return (StateRecord(None, value) for value in self._state.snapshot_records())
