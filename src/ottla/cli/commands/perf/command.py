@@ -38,6 +38,7 @@ def perf() -> None:
 @click.option(
     "-n",
     "--records",
+    "--num-records",
     type=click.IntRange(1, 1_000_000_000),
     metavar="N",
     default=1_000_000,
@@ -111,6 +112,7 @@ def perf_produce(
 @click.option(
     "-n",
     "--records",
+    "--num-records",
     type=click.IntRange(1, 1_000_000_000),
     metavar="N",
     help="Stop after N records (default: at the end).",
@@ -169,6 +171,7 @@ def _rates_line(count: int, size_bytes: int, seconds: float) -> str:
 @click.option(
     "-n",
     "--records",
+    "--num-records",
     type=click.IntRange(10, 10_000_000),
     metavar="N",
     default=1000,
