@@ -20,6 +20,9 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 KAFKA_HOME: Final = Path(os.environ.get("KAFKA_HOME", ROOT / ".cache/kafka-4.4.0"))
 OTTLA: Final = Path(os.environ.get("OTTLA", Path(sys.executable).with_name("ottla")))
 
+QUICK_JVM: Final = {"KAFKA_JVM_PERFORMANCE_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto"}
+"""Short-lived JVMs spend most of their CPU time in the optimizing compiler."""
+
 READY: Final = "ottla ready on "
 START_TIMEOUT_S: Final = 90.0
 STOP_TIMEOUT_S: Final = 30.0
@@ -78,7 +81,12 @@ class BrokerProcess:
     def start(self) -> None:
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT, start_new_session=True
+                self.command(),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                env=os.environ | QUICK_JVM,
+                start_new_session=True,
             )
         deadline = time.monotonic() + START_TIMEOUT_S
         while not self.is_ready(self.printed):

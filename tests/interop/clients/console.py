@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from tests.interop.brokers import KAFKA_HOME
+from tests.interop.brokers import KAFKA_HOME, QUICK_JVM
 from tests.interop.clients.client import BATCH_BYTES, Acks, Client, Codec, Row, format_rows, parse_rows, run, run_while
-
-QUICK_JVM = {"KAFKA_JVM_PERFORMANCE_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto"}
 
 
 class ConsoleClient(Client):
