@@ -1,0 +1,83 @@
+"""Transactions on data directories written by Kafka and by earlier releases."""
+
+import asyncio
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from ottla.broker.transactions.state import decode_transaction, encode_transaction
+from ottla.model import TRANSACTION_TOPIC
+from ottla.protocol.primitives import DecodeError
+from ottla.testing.clock import ManualClock
+from tests.broker.groups.test_kafka_directories import DIRECTORIES, expectation
+from tests.support.transactions import KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
+from tests.support.wire import open_room
+
+RELEASED = Path(__file__).parents[2] / "released/0.1.0/data.tar.gz"
+
+
+def unpack(archive, folder):
+    with tarfile.open(archive) as opened:
+        opened.extractall(folder, filter="data")
+    return sorted(str(path.parent) for path in folder.rglob("meta.properties"))
+
+
+@pytest.fixture(scope="module")
+def kafka_records():
+    partitions = expectation("transactions")["topics"][TRANSACTION_TOPIC]["partitions"].values()
+    return [(bytes.fromhex(one["k"]), bytes.fromhex(one["v"])) for log in partitions for one in log["records"]]
+
+
+def test_kafkas_records_are_written_back_unchanged(kafka_records):
+    assert len(kafka_records) > 100
+    for key, value in kafka_records:
+        transactional_id, transaction = decode_transaction(key, value)
+        written = encode_transaction(transactional_id, transaction, feature_level=2)
+        if len(transaction.partitions) <= 1:
+            assert written == (key, value)
+        else:  # Kafka lists partitions in hash order
+            assert sorted(written.value) == sorted(value)
+
+
+def test_an_unknown_value_version_fails_the_load_and_an_unknown_record_type_does_not(kafka_records):
+    key, value = kafka_records[0]
+    assert decode_transaction(b"\0\x09" + key[2:], value) is None
+    with pytest.raises(DecodeError, match="version 9"):
+        decode_transaction(key, b"\0\x09" + value[2:])
+
+
+def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
+    recorded = expectation("transactions")
+    (directory,) = unpack(DIRECTORIES / "transactions.tar.gz", tmp_path)
+
+    async def run():
+        async with open_room({"log.dirs": directory}, clock=ManualClock(wall_ms=recorded["as_of_ms"])) as room:
+            for expected in recorded["transactions"]:
+                producer = WireProducer(room, KIP_890, expected["transactional_id"])
+                found = await producer.describe()
+                producer.producer_id, producer.epoch = found.producer_id, found.producer_epoch
+                assert producer.identity == (expected["producer_id"], expected["producer_epoch"])
+                assert found.transaction_state == expected["state"]
+                assert [f"{one.topic}-{n}" for one in found.topics for n in one.partitions] == expected["partitions"]
+                if expected["state"] == "Ongoing":
+                    await producer.end(True)
+            fetched = await room.fetch("pay", 0)
+            assert fetched.last_stable_offset == fetched.high_watermark
+            assert room.running.broker.groups.committed_offsets("app-open")["in"][1].offset == 9
+
+    asyncio.run(run())
+
+
+def test_directories_of_the_first_release_gain_transactions(tmp_path):
+    async def run(directory):
+        async with open_room({"log.dirs": directory}) as room:
+            await room.create("t")
+            await find_coordinators(room)
+            for protocol in PROTOCOLS:
+                producer = await WireProducer(room, protocol).init()
+                await producer.write(protocol.encode())
+                await producer.end(True)
+            return await committed(room), room.running.broker.features["transaction.version"]
+
+    assert asyncio.run(run(unpack(RELEASED, tmp_path)[0])) == ([b"kip-98", b"kip-890"], 2)
