@@ -146,7 +146,7 @@ class CommittedReader:
             request.isolation_level = IsolationLevel.READ_COMMITTED
             found = (await self.connection.ask(request, 12)).responses[0].partitions[0]
             check(found.error_code)
-            records, self.position = decode(
+            decoded = decode(
                 found.records or b"",
                 self.position,
                 found.high_watermark,
@@ -154,7 +154,8 @@ class CommittedReader:
                 last_stable_offset=found.last_stable_offset,
                 aborted_transactions=[(one.producer_id, one.first_offset) for one in found.aborted_transactions or ()],
             )
-            values += [record.value for record in records]
+            values += [record.value for record in decoded.records]
+            self.position = decoded.next_fetch_offset
             self.is_blocked = found.last_stable_offset < found.high_watermark
             if self.position >= found.last_stable_offset:
                 return values
