@@ -20,6 +20,8 @@ SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
 FRANZ := .cache/interop/franz
+FRANZ_TRANSACTIONS := .cache/interop/franz-transactions
+QUIX := .cache/interop/quix/.complete
 LESSON := .cache/interop/lesson
 KAFKAJS := .cache/interop/js/node_modules/.package-lock.json
 PROZESS := .cache/interop/prozess/node_modules/.package-lock.json
@@ -84,6 +86,13 @@ test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image,
 $(FRANZ): $(wildcard tests/interop/clients/go/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
 
+$(FRANZ_TRANSACTIONS): $(wildcard tests/interop/clients/go/transactions/* tests/interop/clients/go/go.*)
+	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./transactions
+
+# Quix Streams requires an older confluent-kafka, so it gets its own environment.
+$(QUIX): tests/interop/clients/quix/requirements.txt
+	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile -r $< && touch $@
+
 $(LESSON): $(wildcard tests/interop/clients/lesson/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/lesson && go build -o $(CURDIR)/$@ .
 
@@ -123,7 +132,7 @@ $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 		--require-hashes -r $< -d .cache/interop/kafka-python
 	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
 
-clients: $(KAFKA)/complete $(FRANZ) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+clients: $(KAFKA)/complete $(FRANZ) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
 
 interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
@@ -160,6 +169,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
+	$(PYTEST) --timeout 900 -m soak -k sigkill tests/broker/transactions
 
 soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests

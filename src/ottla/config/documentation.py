@@ -32,7 +32,7 @@ NO_EARLY_START: Final = "No effect: Ottla opens all listeners when it is ready."
 OWN_CLEANER_BUFFERS: Final = "No effect: the cleaner's memory follows from `log.cleaner.dedupe.buffer.size`."
 NO_AVERAGES: Final = "No effect: the monitoring system computes averages."
 OWN_READS: Final = "No effect: Ottla sizes these reads itself."
-NO_TRANSACTIONS: Final = "No effect: transactions are not supported."
+NO_BACKOFF: Final = "No effect: the request waits for the previous transaction to complete."
 NO_SHARE_GROUPS: Final = "No effect: share groups are not supported."
 NO_STREAMS_GROUPS: Final = "No effect: streams groups are not supported."
 NO_CLIENT_METRICS: Final = "No effect: Ottla does not collect client metrics."
@@ -72,10 +72,10 @@ def _lowered(text: str) -> str:
 BROKER: Final[Mapping[str, str]] = {
     "add.partitions.to.txn.retry.backoff.max.ms": (
         "Maximum time in milliseconds between the broker's own attempts to add a partition to a transaction. "
-        + OWN_BUFFERS
+        + NO_BACKOFF
     ),
     "add.partitions.to.txn.retry.backoff.ms": (
-        "Interval in milliseconds between the broker's own attempts to add a partition to a transaction. " + OWN_BUFFERS
+        "Interval in milliseconds between the broker's own attempts to add a partition to a transaction. " + NO_BACKOFF
     ),
     "advertised.listeners": (
         "The address that clients should use for each listener. Defaults to the listener's own address."
@@ -639,15 +639,14 @@ BROKER: Final[Mapping[str, str]] = {
     "ssl.truststore.type": ("Format of the trust store. PEM and PKCS12 are detected from the content."),
     "telemetry.max.bytes": "Maximum size in bytes of metrics that a client pushes at once.",
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": (
-        "Interval in milliseconds between checks for transactions that have timed out and are to be aborted. "
-        + NO_TRANSACTIONS
+        "Interval in milliseconds between checks for transactions that have timed out and are to be aborted."
     ),
     "transaction.max.timeout.ms": "Longest transaction timeout, in milliseconds, that a producer may request.",
     "transaction.partition.verification.enable": (
-        "Whether a partition asks the coordinator if a transaction really includes it. " + NO_TRANSACTIONS
+        "Whether a partition asks the coordinator if a transaction really includes it."
     ),
     "transaction.remove.expired.transaction.cleanup.interval.ms": (
-        "Interval in milliseconds between checks for transactional ids that have expired. " + NO_TRANSACTIONS
+        "Interval in milliseconds between checks for transactional ids that have expired."
     ),
     "transaction.state.log.load.buffer.size": (
         "Bytes read at a time when the transaction coordinator loads. " + OWN_READS
@@ -663,11 +662,10 @@ BROKER: Final[Mapping[str, str]] = {
     ),
     "transaction.state.log.segment.bytes": "Segment size of `__transaction_state` in bytes.",
     "transaction.two.phase.commit.enable": (
-        "Whether producers may prepare transactions that never time out. " + NO_TRANSACTIONS
+        "Whether producers may prepare transactions that never time out. "
+        "No effect: InitProducerId v6 is not advertised, as in Kafka 4.4."
     ),
-    "transactional.id.expiration.ms": (
-        "Milliseconds after its last use that a transactional id is kept. " + NO_TRANSACTIONS
-    ),
+    "transactional.id.expiration.ms": ("Milliseconds after its last use that a transactional id is kept."),
     "unclean.leader.election.interval.ms": (
         "Interval in milliseconds between checks for partitions that need an unclean election. " + ONE_REPLICA
     ),

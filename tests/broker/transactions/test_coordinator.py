@@ -11,6 +11,7 @@ from ottla.broker.transactions.state import LAST_EPOCH
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
+from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.broker.transactions.harness import Connection, deliver, simulated
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, CommittedReader, committed, retrying
 from tests.support.wire import batch, produce_request
@@ -260,3 +261,15 @@ async def test_compaction_keeps_the_committed_and_open_state_of_all_three_logs(b
         await producer.stable_offset()
     await producer.end(False)
     assert (await committed(broker.room), await producer.stable_offset()) == ([b"6"], 6)
+
+
+@simulated()
+async def test_marker_results_are_grouped_by_producer(broker):
+    markers = [
+        WritableTxnMarker(producer_id=producer_id, topics=[WritableTxnMarkerTopic(name="t", partition_indexes=numbers)])
+        for producer_id, numbers in [(5, [0]), (6, []), (5, [1]), (-1, [2])]
+    ]
+    response = await broker.room.ask(WriteTxnMarkersRequest(markers=markers), 1)
+    codes = [(one.producer_id, [row.error_code for row in one.topics[0].partitions]) for one in response.markers]
+    assert codes == [(5, [0, 0]), (-1, [errors.InvalidRequest.code])]
+    assert await broker.room.bounds("t", 2) == (0, 0)

@@ -20,7 +20,8 @@ def run_confluent():
     from confluent_kafka import Consumer, Producer, TopicPartition
 
     common = {"bootstrap.servers": ADDRESS, "reconnect.backoff.max.ms": 500}
-    producer = Producer({**common, "transactional.id": NAME})
+    # After a re-bootstrap, librdkafka 2.16 never sends TxnOffsetCommit again.
+    producer = Producer({**common, "transactional.id": NAME, "metadata.recovery.strategy": "none"})
     producer.init_transactions()
     group = {"group.id": NAME, "group.protocol": "consumer", "enable.auto.commit": False}
     consumer = Consumer({**common, **group, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 100})

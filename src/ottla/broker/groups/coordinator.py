@@ -319,9 +319,6 @@ class GroupCoordinator:
 
     def delete_group(self, group_id: str, reply: Callable[[KafkaError | None], None]) -> None:
         """Delete an empty group and its offsets."""
-        if not group_id:
-            reply(InvalidGroupId())
-            return
         try:
             if self._is_read_only:
                 raise refuse_change()

@@ -173,8 +173,6 @@ class Participant:
                 if len(self._expected_retries) > MAX_EXPECTED_RETRIES:
                     del self._expected_retries[next(iter(self._expected_retries))]
             raise
-        if verification.adds_partitions:
-            expected = 0  # every transaction starts a new epoch
         if sequence > expected and partition.find_producer(verification.producer.producer_id) is None:
             raise OutOfOrderSequenceNumber(f"the first batch has sequence {sequence} (expected {expected})")
         self._expected_retries.pop(retry, None)

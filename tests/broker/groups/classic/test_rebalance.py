@@ -474,7 +474,7 @@ def test_the_last_silent_member_leaves_the_group_empty(bench: Bench) -> None:
     bench.stable_group(1, session_timeout_ms=6_000)
     bench.advance(6)
     assert bench.states() == {"g": "Empty"}
-    assert len(bench.timers) == 1  # the check of offsets
+    assert len(bench.timers) == bench.coordinator.shards.partition_count  # the check of offsets
 
 
 def test_a_member_that_waits_for_us_is_not_silent(bench: Bench) -> None:

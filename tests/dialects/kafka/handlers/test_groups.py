@@ -250,3 +250,12 @@ def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(bench: B
     assert not bench.broker.groups.shards.partition_count
     coordinate(bench)
     assert bench.broker.groups.shards.partition_count
+
+
+def test_delete_groups_errors_have_no_message(bench):
+    coordinate(bench)
+    request = joining(group_instance_id="i")
+    join_group.handle(request, bench.context(5))
+    deletion = DeleteGroupsRequest(groups_names=[request.group_id, ""])
+    results = bench.begin(delete_groups.handle(deletion, bench.context(3))).response.results
+    assert [(one.error_code, one.error_message) for one in results] == [(68, None), (69, None)]

@@ -6,7 +6,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.topic_partitions import flatten_partitions, group_by_topic
-from ottla.model import ProducerIdentity, TxnMarker
+from ottla.errors import KafkaError
+from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
 from ottla.protocol.messages.write_txn_markers import (
     WritableTxnMarker,
     WritableTxnMarkerPartitionResult,
@@ -16,16 +17,23 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 
+_Outcomes = dict[TopicPartition, KafkaError | None]
+
 
 def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> Steps[WriteTxnMarkersResponse]:
-    response = WriteTxnMarkersResponse()
+    producers: dict[int, _Outcomes] = {}  # the response has one entry per producer, not per marker
     for requested in request.markers:
-        response.markers.append((yield from _write(requested, context)))
+        if outcomes := (yield from _write(requested, context)):
+            producers.setdefault(requested.producer_id, {}).update(outcomes)
+        yield
+    response = WriteTxnMarkersResponse()
+    for producer_id, outcomes in producers.items():
+        response.markers.append((yield from _result(producer_id, outcomes)))
         yield
     return response
 
 
-def _write(requested: WritableTxnMarker, context: RequestContext) -> Steps[WritableTxnMarkerResult]:
+def _write(requested: WritableTxnMarker, context: RequestContext) -> Steps[_Outcomes]:
     marker = TxnMarker(
         ProducerIdentity(requested.producer_id, requested.producer_epoch),
         requested.transaction_result,
@@ -34,11 +42,13 @@ def _write(requested: WritableTxnMarker, context: RequestContext) -> Steps[Writa
     )
     partitions = yield from flatten_partitions((topic.name, topic.partition_indexes) for topic in requested.topics)
     errors = yield from context.broker.participant.write_markers(marker, partitions)
+    return {partition: errors.get(partition) for partition in partitions}
+
+
+def _result(producer_id: int, outcomes: _Outcomes) -> Steps[WritableTxnMarkerResult]:
     topics = yield from group_by_topic(
-        partitions,
-        lambda one: WritableTxnMarkerPartitionResult(
-            partition_index=one.partition, error_code=code_of(errors.get(one))
-        ),
+        outcomes,
+        lambda one: WritableTxnMarkerPartitionResult(partition_index=one.partition, error_code=code_of(outcomes[one])),
         lambda name, results: WritableTxnMarkerTopicResult(name=name, partitions=results),
     )
-    return WritableTxnMarkerResult(producer_id=requested.producer_id, topics=topics)
+    return WritableTxnMarkerResult(producer_id=producer_id, topics=topics)
