@@ -29,3 +29,7 @@ class MissingObject(CorruptData):
 
 class LeaseLost(ClusterError):
     """This broker's lease was fenced, so it can no longer write."""
+
+
+class CommitsLost(ClusterError):
+    """The database no longer has commits that it confirmed."""

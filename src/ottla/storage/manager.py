@@ -319,15 +319,9 @@ class LogManager:
         return log.append(batch, leader_epoch, origin, log_append_time_ms, transaction_version)
 
     def append_marker(self, partition: TopicPartition, marker: TxnMarker, leader_epoch: int) -> Ticket:
-        control_type = ControlType.COMMIT if marker.is_commit else ControlType.ABORT
-        batch = end_transaction_batch(
-            EndTransactionMarker(control_type, marker.coordinator_epoch),
-            producer_id=marker.producer.producer_id,
-            producer_epoch=marker.producer.epoch,
-            timestamp_ms=self._context.clock.wall_ms(),
-        )
+        batch = marker_batch(marker, self._context.clock.wall_ms())
         origin, version = AppendOrigin.COORDINATOR, marker.transaction_version
-        return self.begin_append(partition, bytearray(batch), leader_epoch, origin, NO_TIMESTAMP_MS, version)
+        return self.begin_append(partition, batch, leader_epoch, origin, NO_TIMESTAMP_MS, version)
 
     def begin_appends(
         self, partition: TopicPartition, batches: Sequence[ValidatedBatch], leader_epoch: int
@@ -392,18 +386,30 @@ class LogManager:
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:
         if not self._registry.location(partition).has_kafka_format:
             return ()
-        return [_describe_producer(state) for state in self.log(partition).producers]
+        return [describe_producer(state) for state in self.log(partition).producers]
 
     def find_producer(self, partition: TopicPartition, producer_id: int) -> ActiveProducer | None:
         state = self.log(partition).producers.find(producer_id)
-        return None if state is None else _describe_producer(state)
+        return None if state is None else describe_producer(state)
 
     def on_advance(self, callback: Callable[[TopicPartition], None]) -> None:
         """Under `ottla.flush.policy=os` the callback runs inside `begin_append`."""
         self._context.on_advance = callback
 
 
-def _describe_producer(state: ProducerState) -> ActiveProducer:
+def marker_batch(marker: TxnMarker, now_ms: int) -> bytearray:
+    """Return the control batch that ends a transaction."""
+    control_type = ControlType.COMMIT if marker.is_commit else ControlType.ABORT
+    batch = end_transaction_batch(
+        EndTransactionMarker(control_type, marker.coordinator_epoch),
+        producer_id=marker.producer.producer_id,
+        producer_epoch=marker.producer.epoch,
+        timestamp_ms=now_ms,
+    )
+    return bytearray(batch)
+
+
+def describe_producer(state: ProducerState) -> ActiveProducer:
     return ActiveProducer(
         state.producer_id,
         state.producer_epoch,

@@ -7,10 +7,10 @@ loaded at all, because the latest value of any key could be missing. `__cluster_
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 from ottla.clock import Clock
-from ottla.engine import Offload, Shard, StateBatch, StateRecord, Ticket
+from ottla.engine import Offload, RecordLog, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import (
     NO_OFFSET,
@@ -27,19 +27,25 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, marker_of
 from ottla.records.legacy import LegacyBatch, split_any
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
-from ottla.storage.manager import LogManager
 
 LOAD_BYTES: Final = 1024 * 1024
 """How much is read at once while loading (Kafka's `offsets.load.buffer.size` is 5 MB)."""
 
 
+class LocalLogs(RecordLog, Protocol):
+    """Logs whose internal topics are entirely in local files."""
+
+    def log(self, partition: TopicPartition) -> PartitionLog: ...
+
+
 class LocalStateStore:
-    """State shards on a `LogManager`'s partitions, which exist before they are used."""
+    """State shards on local partitions, which exist before they are used."""
 
     __slots__ = ("_clock", "_logs", "_offsets_codec")
 
-    def __init__(self, logs: LogManager, clock: Clock, offsets_codec: Codec = Codec.NONE) -> None:
+    def __init__(self, logs: LocalLogs, clock: Clock, offsets_codec: Codec = Codec.NONE) -> None:
         """`offsets_codec` is the value of `offsets.topic.compression.codec`."""
         self._logs = logs
         self._clock = clock

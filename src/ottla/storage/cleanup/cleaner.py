@@ -1,9 +1,4 @@
-"""The log cleaner: chooses compacted logs and compacts them in the background, one at a time.
-
-A log is eligible when its dirty ratio exceeds `min.cleanable.dirty.ratio`, its oldest dirty record is older than
-`max.compaction.lag.ms`, or tombstones have passed their delete horizon. The dirtiest goes first. The active segment,
-records at or above the last stable offset or high watermark, and records younger than `min.compaction.lag.ms` are never
-touched.
+"""The log cleaner: compacts eligible logs in the background, one at a time and the dirtiest first.
 
 `log.cleaner.dedupe.buffer.size` limits memory and `log.cleaner.io.max.bytes.per.second` limits I/O. Progress is stored
 in `cleaner-offset-checkpoint`. A log whose compaction fails is logged and skipped until restart.
@@ -14,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
@@ -22,10 +17,11 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
+from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import SWAP_SUFFIX, Segment
+from ottla.storage.log.segment import SWAP_SUFFIX
 from ottla.storage.log.swap import abort_swap, commit_swap, complete_swap, mark_originals_deleted
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LogDirectory
@@ -34,7 +30,6 @@ _log = logging.getLogger(__name__)
 
 CHUNK_BYTES: Final = 4 << 20
 """Bytes read before the thread is released for other work."""
-_NEVER_MS: Final = 2**63 - 1
 _RATE: Final = "log.cleaner.io.max.bytes.per.second"
 
 
@@ -47,16 +42,6 @@ class CompactedLogs(Protocol):
 
     def compacted_logs(self) -> list[PartitionLog]:
         """Return the logs with `compact` in their `cleanup.policy` that have something to compact."""
-
-
-class Candidate(NamedTuple):
-    """A log that could be compacted, and how dirty it is (0 to 1)."""
-
-    log: PartitionLog
-    plan: CompactionPlan
-    ratio: float
-    is_due: bool
-    """True if compaction is required regardless of the ratio."""
 
 
 class _Pass:
@@ -127,10 +112,11 @@ class Cleaner:
         """Start compacting the dirtiest eligible log, unless a pass is running."""
         if self.is_running or self._background.is_stopping:
             return
-        candidates = [self.assess(log) for log in self._logs.compacted_logs() if self._is_free(log)]
-        eligible = [one for one in candidates if one is not None and self._is_eligible(one)]
+        logs = filter(self._is_free, self._logs.compacted_logs())
+        eligible = [(log, found) for log in logs if (found := self._assess(log))]
         if eligible:
-            self._begin(max(eligible, key=lambda one: one.ratio))
+            log, dirtiest = max(eligible, key=lambda one: one[1].ratio)
+            self._begin(log, dirtiest.plan)
 
     def _is_free(self, log: PartitionLog) -> bool:
         return (
@@ -140,35 +126,17 @@ class Cleaner:
             and log.partition not in self._uncleanable
         )
 
-    def _is_eligible(self, candidate: Candidate) -> bool:
-        minimum = candidate.log.config.min_cleanable_dirty_ratio
-        is_dirty = candidate.plan.end_offset > candidate.plan.first_dirty_offset
-        return candidate.is_due or (is_dirty and candidate.ratio > minimum)
-
-    def assess(self, log: PartitionLog) -> Candidate | None:
-        """Compute a log's dirty ratio. Returns None if no segment is cleanable."""
-        now_ms = self._context.clock.wall_ms()
-        cleanable = list(_cleanable(log, now_ms))
-        if not cleanable:
-            return None
-        end = cleanable[-1].next_offset
+    def _assess(self, log: PartitionLog) -> Eligible | None:
         first_dirty = self._clean_offsets.get(log.partition, log.log_start_offset)
-        if not cleanable[0].base_offset <= first_dirty <= log.log_end_offset:
-            first_dirty = cleanable[0].base_offset
-        dirty = [segment for segment in cleanable if segment.next_offset > first_dirty]
-        total_bytes = sum(segment.size_bytes for segment in cleanable)
-        ratio = sum(segment.size_bytes for segment in dirty) / total_bytes if total_bytes else 0.0
-        is_due = bool(dirty) and total_bytes > 0 and _is_overdue(dirty[0], log, now_ms)
-        is_due = is_due or self._horizons.get(log.partition, _NEVER_MS) <= now_ms
-        return Candidate(log, CompactionPlan(min(first_dirty, end), end), ratio, is_due)
+        inactive = map(LocalSummary, log.segments[:-1])
+        return assess(log, inactive, first_dirty, self._horizons.get(log.partition), self._context.clock.wall_ms())
 
     # ---- one pass
 
-    def _begin(self, candidate: Candidate) -> None:
-        log = candidate.log
+    def _begin(self, log: PartitionLog, plan: CompactionPlan) -> None:
         try:
             compaction = Compaction(
-                log, self._context.filesystem, candidate.plan, self._memory_bytes, self._context.clock.wall_ms()
+                log, self._context.filesystem, plan, self._memory_bytes, self._context.clock.wall_ms()
             )
         except OSError as error:
             self._mark_uncleanable(log.partition, error)
@@ -315,28 +283,6 @@ def _work(current: _Pass) -> None:
             return
         if current.group is not None:
             return
-
-
-def _cleanable(log: PartitionLog, now_ms: int) -> Iterator[Segment]:
-    """Yield the segments that may be compacted now, from the log's start."""
-    limit = min(log.last_stable_offset, log.high_watermark)
-    lag_ms = log.config.min_compaction_lag_ms
-    for segment in log.segments[:-1]:
-        if segment.next_offset > limit:
-            return
-        if lag_ms > 0:
-            segment.load_timestamps()
-            if segment.max_timestamp_ms > now_ms - lag_ms:
-                return
-        yield segment
-
-
-def _is_overdue(segment: Segment, log: PartitionLog, now_ms: int) -> bool:
-    lag_ms = log.config.max_compaction_lag_ms
-    if lag_ms == _NEVER_MS:
-        return False
-    first = next(segment.batches_from(0), None)
-    return first is not None and 0 <= first.max_timestamp_ms < now_ms - lag_ms
 
 
 def _storage_error(partition: TopicPartition, error: BaseException) -> KafkaStorageError:

@@ -81,6 +81,7 @@ class PartitionLog:
         "last_timed_flush",
         "log_end_offset",
         "log_start_offset",
+        "on_roll",
         "on_synced",
         "partition",
         "pending_flush",
@@ -121,6 +122,8 @@ class PartitionLog:
         """Bytes that recovery truncated."""
         self.is_compacting = False
         """True while the cleaner rewrites segments; retention must not delete them."""
+        self.on_roll: Callable[[Segment], None] | None = None
+        """Called with each rolled segment, instead of writing a producer snapshot."""
         self.on_synced: Callable[[int], None] | None = None
         """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
@@ -407,7 +410,8 @@ class PartitionLog:
             old.become_inactive()
             if self.config.preallocate:
                 old.trim()
-            self.store_snapshot()
+            if self.on_roll is None:
+                self.store_snapshot()
             new = Segment(context.filesystem, context.open_files, self.directory, self.log_end_offset, self.config)
             new.created_ms = context.clock.wall_ms()
             new.create(self.config)
@@ -416,6 +420,8 @@ class PartitionLog:
         self._segments.add(new)
         self.pending_flush.add_rolled(old)
         self.active = new
+        if self.on_roll is not None:
+            self.on_roll(old)
         self._roll_limits = RollLimits(self.active, self.config)
         if context.syncs_appends:
             context.schedule_flush(self)
@@ -493,7 +499,7 @@ class PartitionLog:
         return work
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
-        """Advance the high watermark, then complete the tickets that the flush covers."""
+        """Record the result of a flush, and publish what it covers."""
         work.release()
         self._flushing = None
         if error is not None:
@@ -504,8 +510,11 @@ class PartitionLog:
             self.pending_flush.has_epoch = True
         else:
             self.flushed_offset = max(self.flushed_offset, end_offset)
-        if not self._context.syncs_appends or self.failure is not None:
-            return
+        if self._context.syncs_appends and self.failure is None:
+            self.mark_durable(end_offset)
+
+    def mark_durable(self, end_offset: int) -> None:
+        """Advance the high watermark to `end_offset`, then complete the tickets below it."""
         if end_offset > self.high_watermark:
             self._advance_high_watermark(end_offset)
         pending = self._pending

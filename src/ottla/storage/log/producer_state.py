@@ -130,10 +130,10 @@ class ProducerState:
     """
 
     __slots__ = (
-        "_batches",
         "coordinator_epoch",
         "current_txn_first_offset",
         "last_timestamp_ms",
+        "packed_batches",
         "producer_epoch",
         "producer_id",
     )
@@ -144,34 +144,34 @@ class ProducerState:
         self.coordinator_epoch = NO_COORDINATOR_EPOCH
         self.last_timestamp_ms = NO_TIMESTAMP_MS
         self.current_txn_first_offset: int | None = None
-        self._batches = b""
+        self.packed_batches = b""
 
     @property
     def batches(self) -> tuple[ProducedBatch, ...]:
         """The retained batches, oldest first."""
-        return tuple(ProducedBatch(*fields) for fields in _BATCH.iter_unpack(self._batches))[::-1]
+        return tuple(ProducedBatch(*fields) for fields in _BATCH.iter_unpack(self.packed_batches))[::-1]
 
     @property
     def last_sequence(self) -> int:
-        return int(read_i32_be(self._batches, 0)) if self._batches else NO_SEQUENCE
+        return int(read_i32_be(self.packed_batches, 0)) if self.packed_batches else NO_SEQUENCE
 
     @property
     def last_data_offset(self) -> int | None:
-        return int(read_i64_be(self._batches, _LAST_OFFSET_AT)) if self._batches else None
+        return int(read_i64_be(self.packed_batches, _LAST_OFFSET_AT)) if self.packed_batches else None
 
     def add_batch(self, last_sequence: int, last_offset: int, offset_delta: int, timestamp_ms: int) -> None:
         """Retain a batch, dropping the oldest if there are too many."""
-        kept = self._batches[: (RETAINED_BATCHES - 1) * _BATCH_BYTES]
-        self._batches = _BATCH.pack(last_sequence, last_offset, offset_delta, timestamp_ms) + kept
+        kept = self.packed_batches[: (RETAINED_BATCHES - 1) * _BATCH_BYTES]
+        self.packed_batches = _BATCH.pack(last_sequence, last_offset, offset_delta, timestamp_ms) + kept
 
     def find_duplicate(self, producer_epoch: int, base_sequence: int, last_sequence: int) -> ProducedBatch | None:
         if producer_epoch != self.producer_epoch:
             return None
-        at = len(self._batches)
+        at = len(self.packed_batches)
         while at:
             at -= _BATCH_BYTES
-            if int(read_i32_be(self._batches, at)) == last_sequence:
-                batch = ProducedBatch(*_BATCH.unpack_from(self._batches, at))
+            if int(read_i32_be(self.packed_batches, at)) == last_sequence:
+                batch = ProducedBatch(*_BATCH.unpack_from(self.packed_batches, at))
                 if batch.first_sequence == base_sequence:
                     return batch
         return None
@@ -180,7 +180,7 @@ class ProducerState:
         """Write the fields of `_SNAPSHOT_ENTRY`. `Struct.pack` would make a segment roll several times slower."""
         write_i64_be(out, self.producer_id)
         write_i16_be(out, self.producer_epoch)
-        out.write((self._batches or _NO_BATCH)[:_TIMESTAMP_AT])
+        out.write((self.packed_batches or _NO_BATCH)[:_TIMESTAMP_AT])
         write_i64_be(out, self.last_timestamp_ms)
         write_i32_be(out, self.coordinator_epoch)
         write_i64_be(out, NO_OFFSET if self.current_txn_first_offset is None else self.current_txn_first_offset)
@@ -188,7 +188,7 @@ class ProducerState:
     def enter_epoch(self, producer_epoch: int) -> None:
         """Switch epochs. Sequences restart, so the retained batches are dropped."""
         if producer_epoch != self.producer_epoch:
-            self._batches = b""
+            self.packed_batches = b""
             self.producer_epoch = producer_epoch
 
 

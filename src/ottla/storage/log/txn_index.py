@@ -8,7 +8,7 @@ scan can stop at the first whose last stable offset is past the range.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from ottla.storage.fs.files import FileSystem
@@ -32,6 +32,27 @@ class CollectedTxns(NamedTuple):
 
     aborted: list[AbortedTxn]
     is_complete: bool
+
+
+def encode_aborted(entries: Iterable[AbortedTxn]) -> bytes:
+    """Return the bytes of a `.txnindex` file."""
+    return b"".join(_ENTRY.pack(_VERSION, *aborted) for aborted in entries)
+
+
+def decode_aborted(data: bytes) -> list[AbortedTxn]:
+    """Decode the result of `encode_aborted`."""
+    return [AbortedTxn(producer, first, last, stable) for _, producer, first, last, stable in _ENTRY.iter_unpack(data)]
+
+
+def collect_aborted(entries: Iterable[AbortedTxn], fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
+    """Select the transactions that overlap [fetch_offset, upper_bound_offset) from entries in marker order."""
+    found: list[AbortedTxn] = []
+    for aborted in entries:
+        if aborted.last_offset >= fetch_offset and aborted.first_offset < upper_bound_offset:
+            found.append(aborted)
+        if aborted.last_stable_offset >= upper_bound_offset:
+            return CollectedTxns(found, is_complete=True)
+    return CollectedTxns(found, is_complete=False)
 
 
 class TransactionIndex:
@@ -62,13 +83,7 @@ class TransactionIndex:
 
     def collect(self, fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
         """Return the aborted transactions that overlap [fetch_offset, upper_bound_offset)."""
-        found: list[AbortedTxn] = []
-        for aborted in self._entries:
-            if aborted.last_offset >= fetch_offset and aborted.first_offset < upper_bound_offset:
-                found.append(aborted)
-            if aborted.last_stable_offset >= upper_bound_offset:
-                return CollectedTxns(found, is_complete=True)
-        return CollectedTxns(found, is_complete=False)
+        return collect_aborted(self._entries, fetch_offset, upper_bound_offset)
 
     def truncate_to(self, offset: int) -> None:
         """Drop the transactions whose markers are at or above `offset`."""
@@ -114,4 +129,4 @@ class TransactionIndex:
                 )
 
     def _store(self) -> None:
-        self._filesystem.write(self.path, b"".join(_ENTRY.pack(_VERSION, *aborted) for aborted in self._entries))
+        self._filesystem.write(self.path, encode_aborted(self._entries))

@@ -35,6 +35,7 @@ from ottla.storage.logdir.checkpoint_files import (
 META_PROPERTIES: Final = "meta.properties"
 LOCK_FILE: Final = ".lock"
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
+CLUSTER_CACHE_MARKER: Final = "ottla-cluster-cache"
 DELETE_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"
@@ -51,6 +52,11 @@ _SYSTEM_DIRECTORY: Final = r"lost\+found|[.@#$].*|System Volume Information|remo
 """Created by file systems and storage appliances (`.snapshot`, `.Trash-1000`, `@eaDir`), or by Kafka's tiering."""
 _FUTURE_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)\.[0-9a-f]{32}-future"
 _PARTITION_DIRECTORY: Final = r"(?P<topic>.+)-(?P<partition>[0-9]+)"
+
+
+def is_system_name(name: str) -> bool:
+    """True for a name that an otherwise empty volume may contain."""
+    return re.fullmatch(_SYSTEM_DIRECTORY, name) is not None
 
 
 class DirectoryError(Exception):
@@ -96,6 +102,11 @@ class LogDirectory:
 
     def open(self) -> None:
         """Create the directory if needed, lock it and read its identity. Raises `DirectoryError`."""
+        if self._filesystem.exists(self._file(CLUSTER_CACHE_MARKER)):
+            raise DirectoryError(
+                f"{self.path} is the cache of a cluster broker; set ottla.cluster.database and ottla.cluster.store, or "
+                "choose another directory"
+            )
         try:
             self._create()
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))
@@ -231,7 +242,7 @@ class LogDirectory:
         return names
 
     def _is_system_directory(self, name: str) -> bool:
-        if not re.fullmatch(_SYSTEM_DIRECTORY, name):
+        if not is_system_name(name):
             return False
         if not re.fullmatch(_PARTITION_DIRECTORY, name):
             return True

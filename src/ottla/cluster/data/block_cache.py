@@ -1,0 +1,113 @@
+"""A bounded disk cache of the blocks of sealed segments, evicting the least recently used."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections import OrderedDict
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.data.segments import BLOCK_BYTES, SealedSegment, download_block, read_exactly
+from ottla.cluster.data.tasks import Tasks, new_ticket
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.store import ObjectStore
+from ottla.engine import Offload, Pending, Ticket
+from ottla.errors import KafkaStorageError
+
+MAX_DOWNLOADS: Final = 8
+MAX_BLOCKS: Final = 20_000
+"""Bounds the memory and inodes that the blocks of tiny segments take."""
+
+_BlockKey: TypeAlias = tuple[str, int]
+
+_log = logging.getLogger(__name__)
+
+
+class BlockCache:
+    """Objects never change, so blocks stay valid across leader changes."""
+
+    def __init__(self, store: ObjectStore, directory: CacheDirectory, offload: Offload, capacity_bytes: int) -> None:
+        self.capacity_bytes = capacity_bytes
+        self.size_bytes = 0
+        self._store = store
+        self._directory = directory
+        self._offload = offload
+        self._tasks = Tasks(lambda error: _log.error("a download failed unexpectedly", exc_info=error))
+        self._blocks: OrderedDict[_BlockKey, tuple[str, int]] = OrderedDict()
+        """The path and size of each block."""
+        self._downloads: dict[_BlockKey, Ticket] = {}
+        self._free_slot: Ticket | None = None
+        self._last_failure = ""
+
+    def read(self, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
+        """Return part of a segment's object. Raises `Pending` after starting the downloads, or `OSError`."""
+        end = position + size_bytes
+        numbers = range(position // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1) if size_bytes > 0 else range(0)
+        tickets = [ticket for number in numbers if (ticket := self._request(sealed, number)) is not None]
+        if tickets:
+            raise Pending(tickets[0])
+        parts = []
+        for number in numbers:
+            key, start = (sealed.object_key, number), max(position - number * BLOCK_BYTES, 0)
+            path, block_bytes = self._blocks[key]
+            try:
+                parts.append(read_exactly(path, start, min(end - number * BLOCK_BYTES, block_bytes) - start))
+            except OSError:
+                self._evict(key)  # the next read downloads it again
+                raise
+        return b"".join(parts)
+
+    def read_ahead(self, sealed: SealedSegment, position: int) -> None:
+        """Start downloading the block at `position`, unless that could delay other reads."""
+        if position < sealed.log_bytes and len(self._downloads) < MAX_DOWNLOADS // 2:
+            self._request(sealed, position // BLOCK_BYTES)
+
+    async def close(self) -> None:
+        self._tasks.cancel()
+        await self._tasks.wait()
+
+    def _request(self, sealed: SealedSegment, number: int) -> Ticket | None:
+        key = sealed.object_key, number
+        if key in self._blocks:
+            self._blocks.move_to_end(key)
+            return None
+        if key not in self._downloads:
+            if len(self._downloads) >= MAX_DOWNLOADS:  # a queue could evict blocks before anyone has read them
+                self._free_slot = self._free_slot or new_ticket(self._offload)
+                return self._free_slot
+            self._downloads[key] = new_ticket(self._offload)
+            self._tasks.spawn(self._download(sealed, number))
+        return self._downloads[key]
+
+    async def _download(self, sealed: SealedSegment, number: int) -> None:
+        key, path = (sealed.object_key, number), self._directory.new_path("block")
+        failure = None
+        try:
+            block = await download_block(self._store, sealed, number)
+            await asyncio.to_thread(Path(path).write_bytes, block)
+        except (ClusterError, OSError) as error:
+            with suppress(OSError):
+                os.remove(path)
+            failure = KafkaStorageError(str(error))
+            if str(error) != self._last_failure:  # consumers retry at once
+                self._last_failure = str(error)
+                _log.error("cannot read old records: %s", error)
+        else:
+            self._blocks[key] = path, len(block)
+            self.size_bytes += len(block)
+            while self.size_bytes > self.capacity_bytes or len(self._blocks) > MAX_BLOCKS:
+                self._evict(next(iter(self._blocks)))
+        if self._free_slot is not None:
+            self._offload.call_soon(self._free_slot.settle)
+            self._free_slot = None
+        self._downloads.pop(key).settle(failure)
+
+    def _evict(self, key: _BlockKey) -> None:
+        path, size_bytes = self._blocks.pop(key)
+        self.size_bytes -= size_bytes
+        with suppress(OSError):
+            os.remove(path)

@@ -1,0 +1,76 @@
+"""A cluster broker's data directory, which holds nothing that must survive the process."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+from functools import partial
+from typing import Final
+
+from ottla.cluster.errors import ClusterError
+from ottla.engine import Offload
+from ottla.storage.fs.files import LocalFile, LocalFileSystem, Lock
+from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, LOCK_FILE, is_system_name
+
+_MARKER_TEXT: Final = b"This directory is the cache of an Ottla cluster broker, which clears it at every start.\n"
+
+
+class CacheFileSystem(LocalFileSystem):
+    """Creates a log's directory with its first file, so that leading an idle partition costs no I/O."""
+
+    def open(self, path: str, *, create: bool = False) -> LocalFile:
+        if create:
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+        return super().open(path, create=create)
+
+
+class CacheDirectory:
+    """Hands out paths that are never reused, so that the files of an earlier leadership are never read."""
+
+    def __init__(self, path: str, offload: Offload) -> None:
+        self.path = path
+        self.filesystem = CacheFileSystem()
+        self._offload = offload
+        self._contents = f"{path}/cache"
+        self._numbers = itertools.count()
+        self._lock: Lock | None = None
+
+    def check(self) -> None:
+        """Raise `ClusterError` unless the directory is missing, empty or marked as a cache. Changes nothing."""
+        names = os.listdir(self.path) if os.path.exists(self.path) else []
+        if CLUSTER_CACHE_MARKER not in names and not all(map(is_system_name, names)):
+            raise ClusterError(
+                f"{self.path} is not empty and is not a cluster broker's cache; choose an empty directory (--data), "
+                "and move a single broker's data with `ottla cluster import`"
+            )
+
+    def open(self) -> None:
+        """Lock, mark and clear the directory. Raises `ClusterError`, `OSError`."""
+        os.makedirs(self.path, exist_ok=True)
+        lock = self.filesystem.lock(f"{self.path}/{LOCK_FILE}")
+        if lock is None:
+            raise ClusterError(f"{self.path} is in use by another broker; give each broker its own directory (--data)")
+        try:
+            self.check()
+            self.filesystem.write(f"{self.path}/{CLUSTER_CACHE_MARKER}", _MARKER_TEXT)
+            self.filesystem.sync_directory(self.path)
+            self.filesystem.remove_tree(self._contents)
+            os.mkdir(self._contents)
+        except BaseException:
+            lock.release()
+            raise
+        self._lock = lock
+
+    def new_path(self, label: str) -> str:
+        return f"{self._contents}/{label[-200:]}.{next(self._numbers)}"
+
+    def remove_later(self, directory: str) -> None:
+        if os.path.exists(directory):
+            self._offload.submit(partial(shutil.rmtree, directory, ignore_errors=True), lambda _: None)
+
+    def close(self) -> None:
+        if self._lock is not None:
+            shutil.rmtree(self._contents, ignore_errors=True)
+            self._lock.release()
+            self._lock = None

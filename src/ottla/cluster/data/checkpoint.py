@@ -1,0 +1,44 @@
+"""A partition's leader epochs and producer state at the end of its sealed segments.
+
+Kafka's producer snapshot keeps one batch per producer, which would reject four of five retries after a failover. The
+checkpoint therefore consists of the epochs, that snapshot, and all retained batches of each of its producers.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from ottla.cluster.errors import CorruptData
+from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
+
+_SIZES: Final = struct.Struct(">II")
+_EPOCH: Final = struct.Struct(">iq")
+
+
+def encode_checkpoint(epochs: LeaderEpochs, producers: ProducerStates) -> bytes:
+    entries = b"".join(_EPOCH.pack(*entry) for entry in epochs.entries)
+    snapshot = encode_snapshot(producers)
+    batches = [state.packed_batches for state in producers]
+    return b"".join([_SIZES.pack(len(entries), len(snapshot)), entries, snapshot, bytes(map(len, batches)), *batches])
+
+
+def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates) -> None:
+    """Fill empty `epochs` and `producers`. Raises `CorruptData`."""
+    try:
+        epoch_bytes, snapshot_bytes = _SIZES.unpack_from(data)
+        snapshot_at = _SIZES.size + epoch_bytes
+        sizes_at = snapshot_at + snapshot_bytes
+        for epoch, start_offset in _EPOCH.iter_unpack(data[_SIZES.size : snapshot_at]):
+            epochs.replay(epoch, start_offset)
+        states = decode_snapshot(data[snapshot_at:sizes_at])
+    except (struct.error, CorruptSnapshot) as error:
+        raise CorruptData(f"invalid checkpoint: {error}") from error
+    position = sizes_at + len(states)
+    for state, size_bytes in zip(states, data[sizes_at:position], strict=False):
+        state.packed_batches = data[position : position + size_bytes]
+        position += size_bytes
+    if position != len(data):
+        raise CorruptData(f"a checkpoint has {len(data)} bytes (expected {position})")
+    producers.load(states, now_ms=0)  # expiry is left to the periodic check, as on the previous leader

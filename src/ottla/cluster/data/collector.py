@@ -1,0 +1,127 @@
+"""Removes the rows and objects that no log needs. Decisions come from the database alone, so any broker may collect.
+
+An object is deleted only by way of the table `garbage`, after a delay that protects readers and database backups.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+from uuid import UUID
+
+from ottla.cluster.data.wal import delete_rows, read_live_runs
+from ottla.cluster.database import Session
+from ottla.cluster.schema import ACTIVE
+from ottla.cluster.services import Services
+
+_PAGE: Final = 1000
+_OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
+
+
+class Collector:
+    """Each broker collects its own WAL. The one with the lowest lease id also does the shared work."""
+
+    def __init__(self, services: Services, session: Session, lease: UUID, delete_delay_ms: int) -> None:
+        self._services = services
+        self._session = session
+        self._lease = lease
+        self._delete_delay_ms = delete_delay_ms
+
+    async def collect(self) -> None:
+        """Remove dead WAL rows, finished leases, the segments of deleted topics and expired garbage."""
+        await self._collect_wal(self._lease)
+        if not await self._has_shared_work():
+            return
+        async with self._session.use() as connection:
+            fenced = await connection.fetch("select id from lease where fenced")
+        for (lease,) in fenced:
+            await self._collect_wal(lease)
+            await self._collect_lease(lease)
+        await self._collect_segments()
+        await self._delete_garbage()
+
+    async def find_orphans(self) -> None:
+        """List the store, and mark objects as garbage that were uploaded but can never be committed."""
+        if await self._has_shared_work():
+            async for page in self._services.store.list(self._services.key_prefix):
+                await self._mark_orphans([found.key for found in page])
+
+    async def _has_shared_work(self) -> bool:
+        async with self._session.use() as connection:
+            first = "select lease.id from lease, cluster where not fenced and state = $1 order by 1 limit 1"
+            return bool(await connection.fetchval(first, ACTIVE) == self._lease)
+
+    async def _collect_wal(self, lease: UUID) -> None:
+        async with self._session.use() as connection:
+            end_seq = await connection.fetchval("select coalesce(max(seq), 0) from wal where lease = $1", lease)
+        seq = 0
+        while seq < end_seq:
+            async with self._session.use() as connection:
+                page = await read_live_runs(connection, lease, seq)
+                if dead := [number for number, runs in page.items() if not runs]:
+                    await delete_rows(connection, lease, dead)
+            seq = max(page, default=end_seq)
+
+    async def _collect_lease(self, lease: UUID) -> None:
+        async with self._session.use() as connection:
+            await connection.execute(
+                """with deleted as (
+                       delete from lease where id = $1 and fenced
+                       and not exists (select from wal where wal.lease = $1)
+                       and not exists (select from partition where partition.lease = $1) returning id)
+                   update partition set tail_leases = array_remove(tail_leases, id)
+                   from deleted where id = any(tail_leases)""",
+                lease,
+            )
+
+    async def _collect_segments(self) -> None:
+        count = _PAGE
+        while count == _PAGE:
+            async with self._session.use(timeout=60) as connection:
+                count = await connection.fetchval(
+                    """with deleted as (
+                           delete from segment where object_key in (
+                               select object_key from segment left join partition using (topic_id, number)
+                               where partition.topic_id is null limit $1)
+                           returning object_key),
+                       marked as (insert into garbage select object_key from deleted on conflict do nothing)
+                       select count(*) from deleted""",
+                    _PAGE,
+                )
+
+    async def _delete_garbage(self) -> None:
+        while True:
+            async with self._session.use() as connection:
+                # An update, because a read could see rows that a database failover takes back.
+                rows = await connection.fetch(
+                    """update garbage set since = since where object_key in (
+                           select object_key from garbage
+                           where extract(epoch from now() - since) * 1000 >= $1::bigint order by since limit $2)
+                       returning object_key""",
+                    self._delete_delay_ms,
+                    _PAGE,
+                )
+            if not rows:
+                return
+            keys = [key for (key,) in rows]
+            await self._services.store.delete(keys)
+            async with self._session.use() as connection:
+                await connection.execute("delete from garbage where object_key = any($1::text[])", keys)
+
+    async def _mark_orphans(self, keys: Sequence[str]) -> None:
+        async with self._session.use() as connection:
+            # In this order: once an object can no longer be committed, the absence of references is final.
+            rows = await connection.fetch("select id, object_floor from lease where not fenced")
+            floors = {lease.hex: floor for lease, floor in rows}
+            matches = filter(None, map(_OBJECT_KEY.fullmatch, keys))
+            await connection.execute(
+                """insert into garbage select key from unnest($1::text[]) as key
+                   where not exists (select from wal where object_key = key)
+                   and not exists (select from segment where object_key = key) on conflict do nothing""",
+                [key[0] for key in matches if not _may_commit(int(key["number"]), floors.get(key["lease"]))],
+            )
+
+
+def _may_commit(number: int, object_floor: int | None) -> bool:
+    return object_floor is not None and number >= object_floor

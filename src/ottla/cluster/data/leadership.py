@@ -1,0 +1,119 @@
+"""Everything that a broker holds under one lease. None of it outlives the lease."""
+
+from __future__ import annotations
+
+import logging
+from uuid import UUID
+
+from ottla.cluster.data.committer import Committer
+from ottla.cluster.data.loader import Loader
+from ottla.cluster.data.maintenance import Maintenance
+from ottla.cluster.data.partition import LedPartition
+from ottla.cluster.data.resources import Resources
+from ottla.cluster.data.retention import advance_log_start
+from ottla.cluster.data.tasks import Tasks, new_ticket
+from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost
+from ottla.cluster.ownership import LeaseListener
+from ottla.engine import Ticket
+from ottla.errors import KafkaError, NotLeaderOrFollower
+from ottla.model import TopicPartition
+
+_log = logging.getLogger(__name__)
+
+
+class Leadership:
+    """A partition is loading, then serving, then draining. A failure of any task ends all of them."""
+
+    def __init__(self, resources: Resources, lease: UUID, listener: LeaseListener) -> None:
+        self._resources = resources
+        self._offload = resources.context.offload
+        self._listener = listener
+        self._draining: dict[TopicPartition, tuple[LedPartition, Ticket]] = {}
+        self.serving: dict[TopicPartition, LedPartition] = {}
+        self.is_closed = False
+        self.tasks = Tasks(self.fail)
+        self.writer = LeaseWriter(resources.services, lease)
+        self.committer = Committer(self.writer, resources.services.store, self.tasks, self._offload)
+        self.maintenance = Maintenance(resources, self.writer, self.serving.values())
+        self._loader = Loader(resources, self.writer, self.tasks, self.serving)
+
+    def lead(self, partition: TopicPartition) -> Ticket | None:
+        """See `SharedLog.lead`. Returns None if the partition is being served already."""
+        return None if partition in self.serving else self._loader.load(partition, after=self._handover(partition))
+
+    def resign(self, partition: TopicPartition) -> Ticket | None:
+        """See `SharedLog.resign`. Returns None if there is nothing to drain."""
+        self._loader.cancel(partition, NotLeaderOrFollower())
+        if (led := self.serving.pop(partition, None)) is not None:
+            led.is_serving = False
+            self._loader.resigned.add(led.key)
+            self._draining[partition] = led, new_ticket(self._offload)
+            self.tasks.spawn(self._drain(led))
+        return self._handover(partition)
+
+    def _handover(self, partition: TopicPartition) -> Ticket | None:
+        return self._draining[partition][1] if partition in self._draining else None
+
+    async def _drain(self, led: LedPartition) -> None:
+        await led.wait_committed(led.log.log_end_offset)
+        await self.writer.wait_for_earlier_commits()  # a seal or compaction may be committing
+        if not led.is_closed:
+            _, ticket = self._draining.pop(led.log.partition)
+            self._discard(led, NotLeaderOrFollower())
+            ticket.settle()
+
+    def delete_records(self, led: LedPartition, before_offset: int) -> Ticket:
+        """Commit a new log start offset. If an earlier change is in progress, return its ticket instead."""
+
+        async def commit() -> None:
+            await advance_log_start(self.writer, led, before_offset)
+            led.finish_start_change()
+
+        if led.start_change is None:
+            led.start_change = new_ticket(self._offload)
+            self.tasks.spawn(commit())
+        return led.start_change
+
+    def drop(self, partition: TopicPartition, error: KafkaError) -> None:
+        """Abandon a partition without draining it, and fail all its tickets."""
+        self._loader.cancel(partition, error)
+        if partition in self.serving:
+            self._discard(self.serving.pop(partition), error)
+        elif partition in self._draining:
+            led, ticket = self._draining.pop(partition)
+            self._discard(led, error)
+            ticket.settle(error)
+
+    def _discard(self, led: LedPartition, error: KafkaError) -> None:
+        self.committer.forget(led)
+        self._resources.cache.remove_later(led.log.directory)
+        led.close(error)
+
+    def fail(self, error: BaseException) -> None:
+        """Report why the lease cannot continue, and close."""
+        if self.is_closed:
+            return
+        try:
+            if isinstance(error, LeaseLost):
+                self._listener.on_fenced()
+            elif isinstance(error, CommitsLost):
+                self._listener.on_regression(str(error))
+            else:
+                if not isinstance(error, ClusterError | KafkaError | OSError):
+                    _log.error("unexpected failure in the data plane", exc_info=error)
+                self._listener.on_storage_failure(str(error))
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self.tasks.cancel()
+        self.writer.close()
+        self.maintenance.close()
+        self._loader.close()
+        for partition in [*self.serving, *self._draining]:
+            self.drop(partition, NotLeaderOrFollower())
+        self.committer.close()

@@ -1,0 +1,96 @@
+"""The periodic work on the partitions of one lease."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from ottla.cluster.data.collector import Collector
+from ottla.cluster.data.compactor import Compactor
+from ottla.cluster.data.packer import Packer
+from ottla.cluster.data.partition import LedPartition
+from ottla.cluster.data.resources import Resources
+from ottla.cluster.data.retention import apply_retention
+from ottla.cluster.data.sealer import Sealer
+from ottla.cluster.data.tasks import Backoff, Tasks
+from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.errors import ServiceError
+
+TICK_SECONDS: Final = 0.5
+PACK_INTERVAL_MS: Final = 60_000
+COLLECT_INTERVAL_MS: Final = 60_000
+ORPHAN_INTERVAL_MS: Final = 3_600_000
+
+
+class Maintenance:
+    """Runs each job in its own task. An outage delays a job; any other failure ends the lease."""
+
+    def __init__(self, resources: Resources, writer: LeaseWriter, partitions: Collection[LedPartition]) -> None:
+        """`partitions` is a live view of the partitions being served."""
+        services, settings = resources.services, resources.settings
+        self._resources = resources
+        self._clock = resources.context.clock
+        self._writer = writer
+        self._partitions = partitions
+        self._session = services.database.session()
+        self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
+        self._packer = Packer(writer, services.store, self._session)
+        self._compactor = Compactor(writer, services.store, resources.context, resources.cache)
+        self.collector = Collector(
+            services, self._session, writer.lease, settings.integer("ottla.cluster.delete.delay.ms")
+        )
+
+    def start(self, tasks: Tasks) -> None:
+        resources = self._resources
+        retention_ms = resources.settings.integer("log.retention.check.interval.ms")
+        expiration_ms = resources.settings.integer("producer.id.expiration.check.interval.ms")
+        jobs: dict[str, tuple[Callable[[], Awaitable[None]], Callable[[], int]]] = {
+            "sealing": (self.seal, lambda: 0),
+            "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
+            "retention": (self.apply_retention, lambda: retention_ms),
+            "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
+            "producer expiry": (self.expire_producers, lambda: expiration_ms),
+            "collection": (self.collector.collect, lambda: COLLECT_INTERVAL_MS),
+            "the search for orphans": (self.collector.find_orphans, lambda: ORPHAN_INTERVAL_MS),
+        }
+        for name, (job, interval_ms) in jobs.items():
+            tasks.spawn(self._repeat(name, job, interval_ms))
+
+    def close(self) -> None:
+        self._session.close()
+
+    async def seal(self) -> None:
+        await self.sealer.seal(self._partitions)
+
+    async def pack(self) -> None:
+        await self._packer.pack(self._partitions)
+
+    async def apply_retention(self) -> None:
+        for partition in list(self._partitions):
+            await apply_retention(self._writer, partition, self._clock.wall_ms())
+            await asyncio.sleep(0)
+
+    async def compact(self) -> None:
+        if self._resources.settings.boolean("log.cleaner.enable"):
+            await self._compactor.compact(self._partitions, self._resources.settings)
+
+    async def expire_producers(self) -> None:
+        for partition in list(self._partitions):
+            partition.log.producers.expiration_ms = self._resources.settings.integer("producer.id.expiration.ms")
+            partition.log.producers.expire(self._clock.wall_ms())
+            await asyncio.sleep(0)
+
+    async def _repeat(self, name: str, job: Callable[[], Awaitable[None]], interval_ms: Callable[[], int]) -> None:
+        """Poll, because intervals change. The first run is within `log.initial.task.delay.ms`."""
+        last_run, backoff = self._clock.monotonic(), Backoff(name)
+        max_wait_ms: float = self._resources.settings.integer("log.initial.task.delay.ms")
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            if (self._clock.monotonic() - last_run) * 1000 >= min(interval_ms(), max_wait_ms):
+                try:
+                    await job()
+                except ServiceError as error:
+                    await backoff.wait(error)
+                else:
+                    last_run, backoff, max_wait_ms = self._clock.monotonic(), Backoff(name), float("inf")

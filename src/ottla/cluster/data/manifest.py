@@ -1,0 +1,101 @@
+"""What the database knows about a partition's log: its sealed segments, its checkpoint and the runs of its tail."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+from uuid import UUID
+
+from ottla.cluster.data.segments import COLUMNS, SealedSegment
+from ottla.cluster.data.wal import PAGE_ROWS, PartitionKey, Run, decode_directory
+from ottla.cluster.database import Connection
+from ottla.cluster.errors import CorruptData
+
+
+class WalRow(NamedTuple):
+    """Identifies a payload. `object_key` is None if it is inline."""
+
+    lease: UUID
+    seq: int
+    object_key: str | None
+    inline_size: int | None
+
+
+class StoredRun(NamedTuple):
+    """A run and its position in a row's payload."""
+
+    run: Run
+    row: WalRow
+    position: int
+
+
+class Manifest(NamedTuple):
+    """`segments` and `tail` are in offset order."""
+
+    key: PartitionKey
+    lease: UUID | None
+    log_start: int
+    sealed_end: int
+    cleaned_to: int
+    delete_horizon_ms: int | None
+    checkpoint: bytes | None
+    segments: list[SealedSegment]
+    tail: list[StoredRun]
+
+    @property
+    def end_offset(self) -> int:
+        return self.tail[-1].run.end_offset if self.tail else self.sealed_end
+
+    def check(self) -> None:
+        """Raise `CorruptData` unless the tail continues the sealed segments without a gap."""
+        offset, segment_base, position = self.sealed_end, self.sealed_end, 0
+        for run, row, _ in self.tail:
+            continues = (run.segment_base, run.position) in ((segment_base, position), (offset, 0))
+            if run.base_offset != offset or not continues:
+                raise CorruptData(
+                    f"WAL row {row.seq} of lease {row.lease} continues at offset {run.base_offset} (expected {offset})"
+                )
+            offset, segment_base, position = run.end_offset, run.segment_base, run.position + run.size_bytes
+        if offset < self.log_start:
+            raise CorruptData(f"the log ends at offset {offset}, before its start offset {self.log_start}")
+
+
+async def read_manifests(
+    connection: Connection, keys: Collection[PartitionKey], unused_lease: UUID | None = None
+) -> dict[PartitionKey, Manifest]:
+    """Return the manifests of those partitions that exist. Call this in a snapshot transaction.
+
+    The WAL of `unused_lease`, which is known not to have written to these partitions, is skipped.
+    """
+    wanted = "join unnest($1::bytea[], $2::integer[]) as wanted (topic_id, number) using (topic_id, number)"
+    columns = [key[0] for key in keys], [key[1] for key in keys]
+    manifests: dict[PartitionKey, Manifest] = {}
+    leases: set[UUID] = set()
+    for topic_id, number, tail_leases, *fields in await connection.fetch(
+        f"""select topic_id, number, tail_leases, lease, log_start, sealed_end, cleaned_to, delete_horizon, checkpoint
+            from partition {wanted}""",
+        *columns,
+    ):
+        manifests[topic_id, number] = Manifest._make([(topic_id, number), *fields, [], []])
+        leases.update(tail_leases)
+    segments = f"select topic_id, number, {COLUMNS} from segment {wanted} order by base_offset"
+    async for topic_id, number, *fields in connection.cursor(segments, *columns, prefetch=5000):
+        if (topic_id, number) in manifests:
+            manifests[topic_id, number].segments.append(SealedSegment(*fields))
+    for lease in leases:
+        if lease != unused_lease:
+            await _read_tails(connection, lease, manifests)
+    for manifest in manifests.values():
+        manifest.tail.sort(key=lambda stored: stored.run.base_offset)
+    return manifests
+
+
+async def _read_tails(connection: Connection, lease: UUID, manifests: Mapping[PartitionKey, Manifest]) -> None:
+    query = "select seq, object_key, length(inline_bytes), directory from wal where lease = $1"
+    async for seq, object_key, inline_size, directory in connection.cursor(query, lease, prefetch=PAGE_ROWS):
+        row, position = WalRow(lease, seq, object_key, inline_size), 0
+        for run in decode_directory(directory):
+            manifest = manifests.get(run.key)
+            if manifest is not None and run.end_offset > manifest.sealed_end:
+                manifest.tail.append(StoredRun(run, row, position))
+            position += run.size_bytes

@@ -1,0 +1,172 @@
+"""A partition that this broker leads.
+
+```text
+log start        local start      sealed end       high watermark     log end
+    | in the store only | also cached | in the WAL and cached | cached only |
+```
+
+Everything from the local start on is an ordinary `PartitionLog` in the cache directory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
+from ottla.cluster.data.checkpoint import encode_checkpoint
+from ottla.cluster.data.manifest import Manifest
+from ottla.cluster.data.segments import SealedSegment
+from ottla.cluster.data.wal import Run
+from ottla.config.log_config import LogConfig
+from ottla.engine import Ticket
+from ottla.errors import KafkaError
+from ottla.records.crc32c import crc32c
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import Segment
+
+SEAL_BYTES: Final = 64 << 20
+
+_log = logging.getLogger(__name__)
+
+
+def cache_config(config: LogConfig) -> LogConfig:
+    """Return the settings of a topic's local logs, whose segments are small enough to restore quickly."""
+    segment_bytes = min(config.segment_bytes, max(SEAL_BYTES, config.max_message_bytes))
+    return config._replace(segment_bytes=segment_bytes, preallocate=False)
+
+
+class RolledSegment(NamedTuple):
+    """A segment that waits to be sealed, with the checkpoint at its end."""
+
+    segment: Segment
+    checkpoint: bytes
+    modified_ms: int
+
+
+class LedPartition:
+    """Exists from a restore until the broker stops leading the partition."""
+
+    def __init__(self, log: PartitionLog, manifest: Manifest, rolled: list[RolledSegment]) -> None:
+        self.key = manifest.key
+        self.log = log
+        self.sealed = manifest.segments
+        self.sealed_end = manifest.sealed_end
+        self.cleaned_to = manifest.cleaned_to
+        self.delete_horizon_ms = manifest.delete_horizon_ms
+        self.rolled = rolled
+        self.is_internal = log.partition.topic in INTERNAL_TOPICS
+        """Internal topics are cached whole, because coordinators load them synchronously."""
+        self.is_serving = True
+        """False from the start of a handover. Only earlier appends are committed after that."""
+        self.is_closed = False
+        self.is_uncleanable = False
+        self.scans = 0
+        """The number of coordinator loads that are reading the local segments."""
+        self.start_change: Ticket | None = None
+        """The DeleteRecords commit in progress."""
+        times = [one.run.appended_ms for one in manifest.tail if one.run.segment_base == log.active.base_offset]
+        self.first_append_ms = min(times, default=None)
+        """When the active segment received its first batch."""
+        self.last_append_ms = max(times, default=0)
+        self._taken_offset = log.log_end_offset
+        self._taken_position = log.active.size_bytes
+        self._advanced: asyncio.Event | None = None
+        log.on_roll = self._on_roll
+
+    @property
+    def local_start(self) -> int:
+        return self.log.segments[0].base_offset
+
+    @property
+    def unsealed(self) -> list[Segment]:
+        return [*(one.segment for one in self.rolled), self.log.active]
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(one.log_bytes for one in self.sealed) + sum(one.size_bytes for one in self.unsealed)
+
+    def remote_segments(self, from_offset: int) -> Iterator[SealedSegment]:
+        """Yield the segments that end after `from_offset` and are not cached."""
+        local_start = self.local_start
+        for slot in range(bisect_right(self.sealed, from_offset, key=attrgetter("end_offset")), len(self.sealed)):
+            if self.sealed[slot].base_offset >= local_start:
+                return
+            yield self.sealed[slot]
+
+    def note_append(self, now_ms: int) -> None:
+        self.last_append_ms = now_ms
+        if self.first_append_ms is None:
+            self.first_append_ms = now_ms
+
+    def _on_roll(self, segment: Segment) -> None:
+        checkpoint = encode_checkpoint(self.log.epochs, self.log.producers)
+        self.rolled.append(RolledSegment(segment, checkpoint, self.last_append_ms))
+        self.first_append_ms = None
+
+    def take_appended(self) -> Iterator[tuple[Run, bytes]]:
+        """Yield what was appended since the last call. Raises `OSError`."""
+        for segment in self.unsealed:
+            if segment.next_offset <= self._taken_offset:
+                continue
+            position = self._taken_position if segment.base_offset < self._taken_offset else 0
+            size_bytes = segment.size_bytes - position
+            data = segment.file.get().pread(size_bytes, position)
+            if len(data) != size_bytes:
+                raise OSError(errno.EIO, "the file was truncated", segment.file.path)
+            offsets = self._taken_offset, segment.next_offset
+            run = Run(*self.key, segment.base_offset, position, size_bytes, *offsets, self.last_append_ms, crc32c(data))
+            self._taken_offset, self._taken_position = segment.next_offset, segment.size_bytes
+            yield run, data
+
+    def mark_committed(self, end_offset: int) -> None:
+        """Advance the high watermark and complete the tickets below it."""
+        while not self.is_closed:
+            try:
+                self.log.mark_durable(end_offset)
+                break
+            except Exception:  # the remaining tickets must still complete
+                _log.exception("%s: a callback failed after a commit", self.log.partition)
+        self._wake()
+
+    async def wait_committed(self, end_offset: int) -> None:
+        """Wait until the high watermark reaches `end_offset` or the partition is closed."""
+        while self.log.high_watermark < end_offset and not self.is_closed:
+            self._advanced = self._advanced or asyncio.Event()
+            await self._advanced.wait()
+
+    def _wake(self) -> None:
+        if self._advanced is not None:
+            self._advanced.set()
+            self._advanced = None
+
+    def evict(self, end_offset: int) -> None:
+        """Delete the cached copies of sealed segments below `end_offset`."""
+        limit = min(end_offset, self.sealed_end)
+        self.replace_cached([segment for segment in self.log.segments[:-1] if segment.next_offset <= limit], ())
+
+    def replace_cached(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
+        if old and not self.is_closed:
+            self.log.replace_segments(old, new)
+            with suppress(OSError):  # the files are removed with their directory at the latest
+                for path in (path for segment in old for path in segment.paths()):
+                    LocalFileSystem().remove(path)
+
+    def close(self, error: KafkaError) -> None:
+        """Close the files and fail whatever is not committed."""
+        self.is_serving, self.is_closed = False, True
+        self.log.discard(error)
+        self.finish_start_change(error)
+        self._wake()
+
+    def finish_start_change(self, error: KafkaError | None = None) -> None:
+        ticket, self.start_change = self.start_change, None
+        if ticket is not None:
+            ticket.settle(error)

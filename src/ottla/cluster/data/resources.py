@@ -1,0 +1,34 @@
+"""What the data plane keeps from one lease to the next."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.services import Services
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.model import TopicId, TopicPartition
+from ottla.storage.log.context import LogContext
+
+
+class KnownPartition(NamedTuple):
+    topic_id: TopicId
+    config: LogConfig
+
+
+@dataclass
+class Resources:
+    services: Services
+    cache: CacheDirectory
+    context: LogContext
+    settings: BrokerConfig
+    """The current settings, including dynamic changes."""
+    known: dict[TopicPartition, KnownPartition] = field(default_factory=dict)
+    """All partitions of the cluster."""
+
+    @property
+    def cache_share_bytes(self) -> int:
+        """The cache is split evenly between recently sealed segments and downloaded blocks."""
+        return self.settings.integer("ottla.cluster.cache.bytes") // 2

@@ -1,0 +1,194 @@
+"""Rebuilds the unsealed segments of logs from the WAL, byte for byte as their previous leader had them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
+from typing import Final
+
+from ottla.cluster.data.checkpoint import encode_checkpoint, load_checkpoint
+from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
+from ottla.cluster.data.partition import RolledSegment
+from ottla.cluster.data.segments import open_downloaded
+from ottla.cluster.data.tasks import for_each
+from ottla.cluster.data.wal import PartitionKey
+from ottla.cluster.database import Session
+from ottla.cluster.errors import CorruptData
+from ottla.cluster.store import ObjectStore
+from ottla.config.log_config import LogConfig
+from ottla.model import TopicPartition
+from ottla.records.crc32c import crc32c
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.recovery import LEADER_EPOCHS, recover_segment
+from ottla.storage.log.segment import LOG_SUFFIX, Segment, format_offset
+
+CONCURRENT_DOWNLOADS: Final = 8
+REQUEST_BYTES: Final = 8 << 20
+"""Runs within this distance in one object, or inline payloads up to this total, are fetched with one request."""
+
+
+async def download_tails(
+    store: ObjectStore, session: Session, manifests: Iterable[Manifest], directories: Mapping[PartitionKey, str]
+) -> dict[PartitionKey, CorruptData]:
+    """Write the `.log` files of each manifest's tail into its directory, unsynced.
+
+    Returns:
+        The partitions whose tails are incomplete or corrupt. Their manifests may merely be outdated.
+
+    Raises:
+        ServiceError: A request failed.
+        OSError: A file cannot be written.
+    """
+    download = _Download(store, session, directories)
+    for manifest in manifests:
+        download.add(manifest)
+    await download.run()
+    return download.failures
+
+
+class _Download:
+    """Works by WAL row instead of by partition, because a row holds runs of many partitions."""
+
+    def __init__(self, store: ObjectStore, session: Session, directories: Mapping[PartitionKey, str]) -> None:
+        self.failures: dict[PartitionKey, CorruptData] = {}
+        self._store = store
+        self._session = session
+        self._directories = directories
+        self._runs: defaultdict[WalRow, list[StoredRun]] = defaultdict(list)
+
+    def add(self, manifest: Manifest) -> None:
+        try:
+            manifest.check()
+        except CorruptData as error:
+            self.failures[manifest.key] = error
+            return
+        for stored in manifest.tail:
+            self._runs[stored.row].append(stored)
+
+    async def run(self) -> None:
+        await for_each(self._inline_groups(), self._fetch_inline, 2)
+        await for_each(self._object_ranges(), self._fetch_range, CONCURRENT_DOWNLOADS)
+
+    def _inline_groups(self) -> Iterable[list[WalRow]]:
+        groups: defaultdict[int, list[WalRow]] = defaultdict(list)
+        total_bytes = 0
+        for row in self._runs:
+            if row.inline_size is not None:
+                total_bytes += row.inline_size
+                groups[total_bytes // REQUEST_BYTES].append(row)
+        return groups.values()
+
+    def _object_ranges(self) -> Iterator[list[StoredRun]]:
+        for row, runs in self._runs.items():
+            if row.object_key is not None:
+                ranges: defaultdict[int, list[StoredRun]] = defaultdict(list)
+                for stored in sorted(runs, key=attrgetter("position")):
+                    ranges[stored.position // REQUEST_BYTES].append(stored)
+                yield from ranges.values()
+
+    async def _fetch_inline(self, rows: Sequence[WalRow]) -> None:
+        async with self._session.use() as connection:
+            found = await connection.fetch(
+                """select lease, seq, inline_bytes
+                   from wal join unnest($1::uuid[], $2::bigint[]) as wanted (lease, seq) using (lease, seq)""",
+                [row.lease for row in rows],
+                [row.seq for row in rows],
+            )
+        payloads = {(lease, seq): payload for lease, seq, payload in found}
+        parts = (
+            (stored, memoryview(payloads.get((row.lease, row.seq), b""))[stored.position :])
+            for row in rows
+            for stored in self._runs[row]
+        )
+        await asyncio.to_thread(self._write, parts)
+
+    async def _fetch_range(self, runs: Sequence[StoredRun]) -> None:
+        key, start = runs[0].row.object_key, runs[0].position
+        assert key is not None
+        try:
+            data = await self._store.get_range(key, start, runs[-1].position + runs[-1].run.size_bytes - start)
+        except CorruptData as error:
+            self.failures.update((stored.run.key, error) for stored in runs)
+        else:
+            await asyncio.to_thread(self._write, ((stored, data[stored.position - start :]) for stored in runs))
+
+    def _write(self, parts: Iterable[tuple[StoredRun, memoryview]]) -> None:
+        """Verify and write runs, each given with the bytes from its start on."""
+        files: defaultdict[tuple[str, int], list[tuple[int, memoryview]]] = defaultdict(list)
+        for (run, row, _), rest in parts:
+            data = rest[: run.size_bytes]
+            if len(data) == run.size_bytes and crc32c(data) == run.checksum:
+                files[self._directories[run.key], run.segment_base].append((run.position, data))
+            else:
+                self.failures[run.key] = CorruptData(f"WAL row {row.seq} of lease {row.lease} fails its checksum")
+        for (directory, base_offset), writes in files.items():
+            os.makedirs(directory, exist_ok=True)
+            path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}"
+            with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
+                for position, data in writes:
+                    file.seek(position)
+                    file.write(data)
+
+
+def open_log(
+    context: LogContext,
+    partition: TopicPartition,
+    directory: str,
+    config: LogConfig,
+    manifest: Manifest,
+    *,
+    has_sealed_files: bool,
+) -> tuple[PartitionLog, list[RolledSegment]]:
+    """Replay a downloaded tail on its checkpoint. May run on a thread; without files it does no I/O.
+
+    Returns:
+        The log, whose `producers.expiration_ms` the caller sets, and its complete but unsealed segments.
+
+    Raises:
+        CorruptData: The checkpoint or a batch is invalid.
+        OSError: A file cannot be read or written.
+    """
+    filesystem = context.filesystem
+    epochs, producers = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}"), ProducerStates(2**62)
+    if manifest.checkpoint is not None:
+        load_checkpoint(manifest.checkpoint, epochs, producers)
+    sealed = manifest.segments if has_sealed_files else []
+    segments = [open_downloaded(one, filesystem, context.open_files, directory, config) for one in sealed]
+    rolled = []
+    for base_offset, last in {stored.run.segment_base: stored.run for stored in manifest.tail}.items():
+        # The shared descriptor cache belongs to the event loop.
+        segment = Segment(filesystem, OpenFiles(filesystem, 1), directory, base_offset, config)
+        segment.attach(last.position + last.size_bytes)
+        is_rolled = last.end_offset < manifest.end_offset
+        try:
+            recover_segment(segment, producers, epochs, stores_indexes=is_rolled)
+        finally:
+            segment.file.move_to(context.open_files)
+        if segment.next_offset != last.end_offset:
+            raise CorruptData(f"the WAL has an invalid batch at offset {segment.next_offset}")
+        segments.append(segment)
+        if is_rolled:
+            rolled.append(RolledSegment(segment, encode_checkpoint(epochs, producers), last.appended_ms))
+    if not manifest.tail:
+        segments.append(Segment(filesystem, context.open_files, directory, manifest.sealed_end, config))
+    segments[-1].created_ms = context.clock.wall_ms()
+    epochs.truncate_from_start(manifest.log_start)
+    log = PartitionLog(
+        context,
+        partition,
+        directory,
+        config,
+        segments=segments,
+        log_start_offset=manifest.log_start,
+        log_end_offset=manifest.end_offset,
+        epochs=epochs,
+        producers=producers,
+    )
+    return log, rolled

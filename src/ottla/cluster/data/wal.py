@@ -1,0 +1,82 @@
+"""The write-ahead log. A row has a payload, inline or in an object, and a directory of the runs that it consists of."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
+from uuid import UUID
+
+from ottla.cluster.database import Connection
+from ottla.cluster.errors import CorruptData
+from ottla.model import TopicId
+
+PartitionKey: TypeAlias = tuple[TopicId, int]
+
+PAGE_ROWS: Final = 100
+_RUN: Final = struct.Struct(">16siqiiqqqI")
+
+
+class Run(NamedTuple):
+    """Consecutive batches of one partition, which belong at `position` in the segment `segment_base`."""
+
+    topic_id: TopicId
+    number: int
+    segment_base: int
+    position: int
+    size_bytes: int
+    base_offset: int
+    end_offset: int
+    appended_ms: int
+    checksum: int
+
+    @property
+    def key(self) -> PartitionKey:
+        return self.topic_id, self.number
+
+
+def encode_directory(runs: Iterable[Run]) -> bytes:
+    """Encode runs in the order of their bytes in the payload."""
+    return b"".join([_RUN.pack(*run) for run in runs])
+
+
+def decode_directory(directory: bytes) -> Iterator[Run]:
+    """Raises `CorruptData`."""
+    if len(directory) % _RUN.size:
+        raise CorruptData(f"a WAL directory has {len(directory)} bytes (expected a multiple of {_RUN.size})")
+    return map(Run._make, _RUN.iter_unpack(directory))
+
+
+async def read_live_runs(connection: Connection, lease: UUID, after_seq: int) -> dict[int, list[Run]]:
+    """Return the next page of a lease's rows by `seq`, without the runs that are sealed or of deleted topics."""
+    rows = await connection.fetch(
+        "select seq, directory from wal where lease = $1 and seq > $2 order by seq limit $3",
+        lease,
+        after_seq,
+        PAGE_ROWS,
+    )
+    page = {seq: list(decode_directory(directory)) for seq, directory in rows}
+    keys = {run.key for runs in page.values() for run in runs}
+    if not keys:
+        return page
+    partitions = await connection.fetch(
+        """select topic_id, number, sealed_end
+           from partition join unnest($1::bytea[], $2::integer[]) as wanted (topic_id, number) using (topic_id, number)
+        """,
+        *zip(*keys, strict=True),
+    )
+    sealed_ends = {(topic_id, number): sealed_end for topic_id, number, sealed_end in partitions}
+    return {
+        seq: [run for run in runs if run.end_offset > sealed_ends.get(run.key, run.end_offset)]
+        for seq, runs in page.items()
+    }
+
+
+async def delete_rows(connection: Connection, lease: UUID, seqs: Sequence[int]) -> None:
+    """Delete rows and, atomically, mark their objects as garbage."""
+    await connection.execute(
+        """with deleted as (delete from wal where lease = $1 and seq = any($2::bigint[]) returning object_key)
+           insert into garbage select object_key from deleted where object_key is not null on conflict do nothing""",
+        lease,
+        seqs,
+    )
