@@ -118,7 +118,7 @@ def test_the_answer_is_the_codecs_byte_for_byte(version: int) -> None:
     [
         usual(acks=0),
         usual(acks=2),
-        usual(records=batch(codec=Codec.GZIP)),
+        usual(records=batch(codec=Codec.GZIP) + bytes(64 * 1024)),
         usual(records=batch(is_transactional=True)),
         usual(records=b"short"),
         usual(records=b""),

@@ -411,22 +411,31 @@ class Broker:
 
     # -- records --------------------------------------------------------------------------------------------------
 
-    def append(self, partition: Partition, records: memoryview, *, is_zstd_allowed: bool = True) -> Ticket:
+    def append(
+        self,
+        partition: Partition,
+        records: memoryview,
+        *,
+        is_zstd_allowed: bool = True,
+        inflate_limit: int | None = None,
+    ) -> Ticket:
         """Append one produced batch and return the ticket that acks=all waits for. Raises as `Partition.append`.
 
         `records` is stamped in place and not retained.
         """
         if not partition.is_epoch_written:
             self._prepare_first_append(partition)
-        return partition.append(records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed)
+        return partition.append(
+            records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
+        )
 
     def append_together(
-        self, partition: Partition, batches: Sequence[memoryview], *, is_zstd_allowed: bool = True
+        self, partition: Partition, batches: Sequence[memoryview], *, inflate_limit: int | None = None
     ) -> Sequence[Ticket]:
         """Append a prefix of the batches with one write; see `Partition.append_together`."""
         if not partition.is_epoch_written:
             return ()
-        return partition.append_together(batches, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed)
+        return partition.append_together(batches, self.clock.wall_ms(), inflate_limit=inflate_limit)
 
     def _prepare_first_append(self, partition: Partition) -> None:
         """Persist the leader epoch, and create the log if a disk error prevented that earlier.

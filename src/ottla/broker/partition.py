@@ -147,12 +147,17 @@ class Partition:
         origin: AppendOrigin = AppendOrigin.CLIENT,
         *,
         is_zstd_allowed: bool = True,
+        inflate_limit: int | None = None,
     ) -> Ticket:
         """Validate and append one batch. `records` is stamped in place and not retained.
 
+        `inflate_limit` lowers the topic's limit on the decompressed size.
+
         Raises a `KafkaError` for a rejected batch: `RecordValidationFailed` if individual records are invalid.
         """
-        batch = validate_produced(records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed)
+        batch = validate_produced(
+            records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
+        )
         return self._log.begin_append(
             self.topic_partition,
             batch.buffer,
@@ -162,7 +167,7 @@ class Partition:
         )
 
     def append_together(
-        self, batches: Sequence[memoryview], now_ms: int, *, is_zstd_allowed: bool = True
+        self, batches: Sequence[memoryview], now_ms: int, *, inflate_limit: int | None = None
     ) -> Sequence[Ticket]:
         """Append the longest valid prefix of `batches` that can share one write, and return its tickets.
 
@@ -172,7 +177,7 @@ class Partition:
         valid: list[ValidatedBatch] = []
         for records in batches:
             try:
-                valid.append(validate_produced(records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed))
+                valid.append(validate_produced(records, self.rules, now_ms, inflate_limit=inflate_limit))
             except KafkaError:
                 break
         return self._log.begin_appends(self.topic_partition, valid, self.leader_epoch)

@@ -1,9 +1,8 @@
 """The Produce fast path: parse a single-batch request in place and encode its response without message objects.
 
 For small batches the general codec is the main cost. This handles versions 3 to 13 with one partition, acks of 1 or
-all, an uncompressed non-transactional batch, and no transactional id, tagged fields or trailing bytes. Anything else
-takes the general path; a test checks that both give identical responses. Compressed batches are excluded because a
-rejected batch is validated twice.
+all, a non-transactional batch that is uncompressed or small, and no transactional id, tagged fields or trailing bytes.
+Anything else takes the general path; a test checks that both give identical responses.
 """
 
 from __future__ import annotations
@@ -33,8 +32,11 @@ API_VERSION_AT: Final = 6
 CORRELATION_ID_AT: Final = 8
 CLIENT_ID_AT: Final = 12
 ATTRIBUTES_END: Final = 23
-RARE_BITS: Final = 0x17
-"""The batch attributes that exclude the fast path: codec and transactional."""
+CODEC_BITS: Final = 0x07
+TRANSACTIONAL_BIT: Final = 0x10
+ALL_CODECS_FROM: Final = 7
+MAX_COMPRESSED_BYTES: Final = 64 * 1024
+"""Above this, decompression costs far more than the general codec."""
 
 PLAIN_BYTES: Final = 34
 """The fixed part of a response: correlation id, counts, partition, error, offset and timestamp."""
@@ -64,6 +66,7 @@ class OneBatch:
         "acks",
         "api_version",
         "frame_bytes",
+        "is_compressed",
         "partition",
         "records_at",
         "records_end",
@@ -80,7 +83,9 @@ class OneBatch:
         frame_bytes: i64,
         records_at: i64,
         records_end: i64,
+        is_compressed: bool,
     ) -> None:
+        self.is_compressed = is_compressed
         self.api_version = api_version
         self.acks = acks
         self.partition = partition
@@ -110,6 +115,7 @@ class OneBatch:
         """Return whether both requests have the same partition and acks."""
         return (
             self.partition == other.partition
+            and self.is_compressed == other.is_compressed
             and self.acks == other.acks
             and self.api_version == other.api_version
             and self._topic_field == other._topic_field
@@ -241,7 +247,11 @@ def _if_eligible(
     """Return the request if its acks and batch are eligible."""
     if acks not in (-1, 1) or records_end - records_at < ATTRIBUTES_END:
         return None
-    if front[records_at + ATTRIBUTES_END - 1] & RARE_BITS:
+    attributes = front[records_at + ATTRIBUTES_END - 1]
+    if attributes & TRANSACTIONAL_BIT:
+        return None
+    is_compressed = attributes & CODEC_BITS != 0
+    if is_compressed and (version < ALL_CODECS_FROM or records_end - records_at > MAX_COMPRESSED_BYTES):
         return None
     return OneBatch(
         version,
@@ -253,4 +263,5 @@ def _if_eligible(
         _frame_bytes(front),
         behind_bytes + records_at,
         behind_bytes + records_end,
+        is_compressed,
     )

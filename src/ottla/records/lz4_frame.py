@@ -93,6 +93,8 @@ def inflate_lz4(data: memoryview, limit_bytes: int, *, check_header: bool = True
 
 def _read_header(data: memoryview, check_header: bool) -> tuple[int, int, int]:
     """Return the flags, the maximum block size and the position of the first block."""
+    if data[: len(_HEADER)].tobytes() == _HEADER:  # what the Java client and librdkafka write
+        return _DESCRIPTOR[0], _BLOCK_BYTES, len(_HEADER)
     if bytes(data[:4]) != _MAGIC:
         raise InvalidRecord("not an LZ4 frame")
     if len(data) < 7:

@@ -169,6 +169,7 @@ def validate_produced(
     *,
     origin: AppendOrigin = AppendOrigin.CLIENT,
     is_zstd_allowed: bool = True,
+    inflate_limit: int | None = None,
 ) -> ValidatedBatch:
     """Validate a batch for the leader's log and finalize all fields but the base offset and leader epoch.
 
@@ -191,7 +192,8 @@ def validate_produced(
     if crc32c(view[ATTRIBUTES_AT:]) != i64(read_i32_be(batch, CRC_AT)) & 0xFFFFFFFF:
         raise CorruptMessage("a record batch fails its checksum")
     _check_header(view, batch, is_client)
-    return _validate_records(view, batch, rules, now_ms)
+    limit = rules.max_inflated_bytes if inflate_limit is None else min(inflate_limit, rules.max_inflated_bytes)
+    return _validate_records(view, batch, rules, now_ms, limit)
 
 
 def _copy_out(view: memoryview, rules: ProduceRules) -> bytes:
@@ -221,7 +223,9 @@ def _check_header(view: memoryview, header: bytes, is_client: bool) -> None:
         raise InvalidRecord(f"producer {read_i64_be(header, PRODUCER_ID_AT)} sent a batch without a sequence number")
 
 
-def _validate_records(view: memoryview, batch: bytes, rules: ProduceRules, now_ms: i64) -> ValidatedBatch:
+def _validate_records(
+    view: memoryview, batch: bytes, rules: ProduceRules, now_ms: i64, inflate_limit: int
+) -> ValidatedBatch:
     attributes = i64(read_i16_be(batch, ATTRIBUTES_AT))
     source: i64 = attributes & CODEC_BITS
     target: i64 = source if rules.codec is None else int(rules.codec)
@@ -229,7 +233,7 @@ def _validate_records(view: memoryview, batch: bytes, rules: ProduceRules, now_m
         target = _NONE  # control batches are never compressed
     payload, records_at = batch, i64(RECORDS_AT)
     if source != _NONE:
-        payload, records_at = inflate(Codec.of(source), view[RECORDS_AT:], rules.max_inflated_bytes), 0
+        payload, records_at = inflate(Codec.of(source), view[RECORDS_AT:], inflate_limit), 0
     count = i64(read_i32_be(batch, RECORD_COUNT_AT))
     walk = walk_records(payload, count, read_i64_be(batch, BASE_TIMESTAMP_AT), records_at)
     if source != _NONE and walk.largest_bytes > rules.max_record_bytes:

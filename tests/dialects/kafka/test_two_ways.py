@@ -165,3 +165,20 @@ def test_the_fast_path_responds_after_the_flush_and_reports_its_failure(tmp_path
 
     assert results[0] == results[1]
     assert [f"error_code={KafkaStorageError.code}" in row for _, _, row in results[0]] == [flush_fails] * 4
+
+
+@pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])
+def test_compressed_batches_take_the_fast_path_unless_they_are_large_or_the_version_is_old(tmp_path, codec):
+    side, counter = Side(tmp_path, "os"), PathCounter()
+    side.talk.session._admission.attach(counter)
+    frames = b""
+    for version, size_bytes in [(9, 100), (9, 100), (9, 1024 * 1024), (9, 100), (6, 100)]:
+        builder = BatchBuilder(codec=codec)
+        builder.append(1_750_000_000_000, None, bytes(size_bytes))
+        frames += side.frame(version, -1, "plain", 0, bytes(builder.build()))
+
+    side.talk.send(frames)
+
+    offsets = [answer.message.responses[0].partition_responses[0].base_offset for answer in side.talk.answers()]
+    assert offsets == [0, 1, 2, 3, -1 if codec is Codec.ZSTD else 4]
+    assert counter.fast_requests == 3

@@ -1,4 +1,4 @@
-"""The Produce fast path: requests with one uncompressed batch (`protocol.one_batch`), under either flush policy.
+"""The Produce fast path: requests with one batch (`protocol.one_batch`), under either flush policy.
 
 Consecutive requests for one partition form a run, which shares one write to the log and one to the socket. A request
 that cannot be appended stays in the receive buffer, and the general path (`produce`) reports its error.
@@ -22,6 +22,8 @@ from ottla.protocol.one_batch import OneBatch, read_one_batch
 
 RUN_REQUESTS: Final = 16
 """The maximum number of requests in a run."""
+INFLATE_LIMIT: Final = 1024 * 1024
+"""A batch that decompresses to more takes the general path: a run is not time-sliced, and may be validated twice."""
 
 
 @final
@@ -114,6 +116,8 @@ def _find_partition(request: OneBatch, context: RequestContext) -> Partition | N
     if context.authorizer is not None and not context.allows(Operation.WRITE, Resource.TOPIC, topic.name, log=False):
         return None
     partition = topic.partitions[request.partition]
+    if request.is_compressed and partition.rules.codec is not None:  # recompression is too slow for a run
+        return None
     # LogAppendTime modifies the batch, so the general path could not validate it again after a failure.
     return None if partition.rules.is_append_time else partition
 
@@ -127,14 +131,14 @@ def _append(
     tickets: list[Ticket] = []
     if len(batches) > 1:
         try:
-            tickets = list(broker.append_together(partition, batches))
+            tickets = list(broker.append_together(partition, batches, inflate_limit=INFLATE_LIMIT))
         except KafkaStorageError:  # nothing was appended, and the first batch is retried alone
             tickets = []
     for index in range(len(tickets), len(batches)):
         if index and _find_partition(requests[index], context) is not partition:
             break  # an earlier batch woke a fetch, and that connection's next request deleted the topic
         try:
-            tickets.append(broker.append(partition, batches[index]))
+            tickets.append(broker.append(partition, batches[index], inflate_limit=INFLATE_LIMIT))
         except KafkaError:
             break
     return tickets
