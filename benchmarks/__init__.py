@@ -1,1 +1,1 @@
-"""Measurements of the whole broker, side by side in one run with the C floor, Apache Kafka and a peer."""
+"""Benchmarks. `bench` compares Ottla with Apache Kafka and a C baseline; docs/performance.md lists the others."""

@@ -1,269 +1,148 @@
-"""Measure all systems side by side in one run and print one table.
+"""Measure Ottla beside Apache Kafka and the C baseline, and print or publish the tables.
 
-    python -m benchmarks.bench [--systems floor,kafka,...] [--megabytes 256] [--turns 5] [--write docs/performance.md]
+    python -m benchmarks.bench [SECTION ...] [--rounds 5] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
 
-All systems run at once, and each load is put on one after the other, so that what else the machine does meets all of
-them alike; a cell is the median of all turns (lowest to highest). Times and throughputs of a shared machine mean
-something only against each other. What could not be had stands in a line below the table.
+All sections take about ten minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
+docs/performance.md describes the method. Exits with 1 if a load failed.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
-import platform
-import statistics
+import re
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
-from functools import partial
-from itertools import count
 from pathlib import Path
 from typing import Final
 
-from benchmarks.loads import (
-    FETCH_LOADS,
-    PRODUCE_LOADS,
-    PRODUCE_ONE_PARTITION,
-    FetchLoad,
-    LoadFailed,
-    ProduceLoad,
-    Target,
-)
-from benchmarks.processes import find_free_port, running
-from benchmarks.systems import SYSTEMS, System, Unavailable, prepare_loadgen
+from benchmarks.applications import JavaClients, application_loads
+from benchmarks.chart import cpu_ratios, draw
+from benchmarks.client import measure_clients
+from benchmarks.growth import growth_loads
+from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
+from benchmarks.producer_ids import measure_producer_ids
+from benchmarks.report import KAFKA, Sheet, describe_machine, progress, write_into
+from benchmarks.restart import measure_restart, measure_startup
+from benchmarks.rounds import Comparison, Load
+from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
+from benchmarks.target import LoadFailed, Target, started
+from ottla.system import raise_descriptor_limit
 
-WARM_SECONDS: Final = 6.0
-READY_TIMEOUT_S: Final = 40
-SETTLE_SECONDS: Final = 1.5
-IDLE_SECONDS: Final = 2.0
-IDLE_LOOK_SECONDS: Final = 0.3
-IDLE_LOOKS: Final = 20
-IDLE_SHARE: Final = 0.1
-"""Of one core, by all systems together: below it they are idle."""
-END_TO_END_SECONDS: Final = 3
-MARK: Final = "table"
-
-Cells = dict[str, list[float]]
-"""Measured values of one system by line, one for each round."""
+BROKERS: Final = ("kafka", "ottla-os", "ottla")
+SLOW_ROUNDS: Final = 3
+"""The most rounds for startup and restart times, which take seconds each."""
 
 
-class Sheet:
-    """What was measured so far, and what went wrong."""
+class Bench(ExitStack):
+    """The sections. A system keeps running once it has started, so that Kafka's JVM stays warm."""
 
-    def __init__(self) -> None:
-        self.cells: dict[str, Cells] = {}
-        self.notes: list[str] = []
-
-    def put(self, system: str, line: str, value: float, digits: int = 0) -> None:
-        self.cells.setdefault(system, {}).setdefault(line, []).append(round(value, digits))
-
-    def note(self, sentence: str) -> None:
-        if sentence not in self.notes:
-            self.notes.append(sentence)
-
-
-class Bench:
-    """All systems side by side: each load is put on one after the other, several times over.
-
-    So a minute in which the machine does something else, or is slower, meets all of them alike.
-    """
-
-    def __init__(self, systems: Sequence[System], loadgen: Path, turns: int, megabytes: int, sheet: Sheet) -> None:
-        self._systems = systems
-        self._loadgen = loadgen
-        self._time_slices = turns
-        self._megabytes = megabytes
-        self._sheet = sheet
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__()
+        self._options = options
+        self._systems = available(options.systems.split(","))
         self._targets: dict[str, Target] = {}
-        self._numbers = count()
 
-    def run(self) -> None:
-        """Measure everything."""
-        _say("starts")
-        for _ in range(self._time_slices):
-            for system in self._systems:
-                with ExitStack() as stack:
-                    self._start(stack, system, is_measured=True)
-        with ExitStack() as stack:
-            for system in self._systems:
-                target = self._start(stack, system, is_measured=False)
-                if target is not None:
-                    self._targets[system.name] = target
-                    self._measure_idle(system.name, target)
-            for number, load in enumerate(PRODUCE_LOADS):
-                self._put_on(load.name, partial(_prepare, load, f"load{number}"), partial(self._produce, number, load))
-            for fetch in FETCH_LOADS:
-                topic = f"load{PRODUCE_LOADS.index(fetch.produced)}"
-                warm_up = partial(fetch.warm_up, topic=topic, seconds=WARM_SECONDS)
-                self._put_on(fetch.name, warm_up, partial(self._fetch, topic, fetch))
-            self._put_on("end to end", lambda target: None, self._go_end_to_end)
-            for name, target in self._targets.items():
-                self._sheet.put(name, "memory after all loads, MB", target.server.resident_mb())
+    def startup(self) -> list[Sheet]:
+        return [measure_startup(self._systems, min(self._options.rounds, SLOW_ROUNDS))]
 
-    def _start(self, stack: ExitStack, system: System, *, is_measured: bool) -> Target | None:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"bench-{system.name}-")))
-        port = find_free_port(system.ports)
-        command = system.command(folder, port)
-        os.sync()  # what others have left to write would be charged to this one's start
-        begin_ns = time.time_ns()
-        server = stack.enter_context(running(command, folder / "log"))
-        target = Target(self._loadgen, f"127.0.0.1:{port}", server)
-        try:
-            ready = target.call("ready", topic="ready", timeout=READY_TIMEOUT_S)
-        except LoadFailed as failure:
-            self._sheet.note(f"{system.name}: {failure}; it printed: {server.log_tail()}")
-            return None
-        if is_measured:
-            self._sheet.put(system.name, "start to first produce and fetch, ms", (ready["at_ns"] - begin_ns) / 1e6)
-        return target
+    def restart(self) -> list[Sheet]:
+        return [measure_restart(min(self._options.rounds, SLOW_ROUNDS))]
 
-    def _put_on(self, name: str, warm_up: Callable[[Target], None], measure: Callable[[str, Target], None]) -> None:
-        """Put one load on all systems, by turns, once they are warm."""
-        _say(name)
-        for system, target in self._targets.items():
-            self._try(system, name, partial(warm_up, target))
-        for _ in range(self._time_slices):
-            for system, target in self._targets.items():
-                os.sync()  # what others have left to write would slow this one down
-                self._wait_until_idle()
-                self._try(system, name, partial(measure, system, target))
+    def producers(self) -> list[Sheet]:
+        return [measure_producer_ids(self._options.rounds)]
 
-    def _wait_until_idle(self) -> None:
-        """Wait for what systems do once a load is over, as a JVM compiles on for seconds; the next one would pay."""
-        for _ in range(IDLE_LOOKS):
-            before = self._cpu_seconds()
-            time.sleep(IDLE_LOOK_SECONDS)
-            if self._cpu_seconds() - before < IDLE_LOOK_SECONDS * IDLE_SHARE:
-                return
+    def client(self) -> list[Sheet]:
+        with started(SYSTEMS["ottla-os"]) as target:
+            return [measure_clients(target, self._options.rounds)]
 
-    def _cpu_seconds(self) -> float:
-        return sum(target.server.cpu_seconds() for target in self._targets.values())
+    def protocol(self) -> list[Sheet]:
+        sheets = self._compare(PROTOCOL_LOADS, SYSTEMS)
+        for name, target in self._targets.items():
+            sheets[-1].put(name, "memory after these loads, MB", target.server.resident_mb())
+        return sheets
 
-    def _try(self, system: str, load: str, work: Callable[[], None]) -> None:
-        try:
-            work()
-        except LoadFailed as failure:
-            self._sheet.note(f"{system}, {load}: {failure}")
+    def durable(self) -> list[Sheet]:
+        return self._compare(DURABLE_LOADS, ("kafka", "ottla"))
 
-    def _measure_idle(self, name: str, target: Target) -> None:
-        time.sleep(SETTLE_SECONDS)  # a JVM works for a while after it is ready
-        self._sheet.put(name, "idle memory, MB", target.server.resident_mb())
-        before = target.server.cpu_seconds()
-        time.sleep(IDLE_SECONDS)
-        self._sheet.put(name, "idle CPU, %", (target.server.cpu_seconds() - before) / IDLE_SECONDS * 100, 1)
+    def applications(self) -> list[Sheet]:
+        with JavaClients() as java:
+            return self._compare(application_loads(java), BROKERS)
 
-    def _produce(self, number: int, load: ProduceLoad, name: str, target: Target) -> None:
-        measured = load.run(target, f"load{number}", megabytes=self._megabytes)
-        put = self._sheet.put
-        if load.is_small:
-            put(name, f"{load.name}, requests/s", measured.requests_per_second)
-            put(name, f"{load.name}, p50 µs", measured.answer["p50_us"])
-            put(name, f"{load.name}, p99 µs", measured.answer["p99_us"])
-            put(name, f"{load.name}, broker CPU µs each", measured.cpu_us_per_request, 1)
-        else:
-            put(name, f"{load.name}, MB/s", measured.megabytes_per_second)
-            put(name, f"{load.name}, broker CPU s/GB", measured.cpu_seconds_per_gb, 2)
+    def growth(self) -> list[Sheet]:
+        return self._compare(growth_loads(), BROKERS)
 
-    def _fetch(self, topic: str, load: FetchLoad, name: str, target: Target) -> None:
-        measured = load.run(target, topic, megabytes=self._megabytes)
-        self._sheet.put(name, f"{load.name}, MB/s", measured.megabytes_per_second)
-        self._sheet.put(name, f"{load.name}, broker CPU s/GB", measured.cpu_seconds_per_gb, 2)
-
-    def _go_end_to_end(self, name: str, target: Target) -> None:
-        topic = f"e2e{next(self._numbers)}"  # a new one, as its reader begins at its start
-        PRODUCE_ONE_PARTITION.create(target, topic)
-        answer = target.call("e2e", topic=topic, size=100, rate=400, seconds=END_TO_END_SECONDS)
-        self._sheet.put(name, "end to end at 400/s, p50 µs", answer["p50_us"])
-        self._sheet.put(name, "end to end at 400/s, p99 µs", answer["p99_us"])
+    def _compare(self, loads: Iterable[Load], names: Iterable[str]) -> list[Sheet]:
+        systems = [system for system in self._systems if system.name in names]
+        for system in systems:
+            if system.name not in self._targets:
+                self._targets[system.name] = self.enter_context(started(system))
+                if system.name == KAFKA:
+                    warm_up_jvm(self._targets[KAFKA])
+        targets = {system.name: self._targets[system.name] for system in systems}
+        comparison = Comparison(targets, self._options.rounds, self._options.seconds)
+        return comparison.measure(load for load in loads if re.search(self._options.only, load.name))
 
 
-def _prepare(load: ProduceLoad, topic: str, target: Target) -> None:
-    load.create(target, topic)
-    load.warm_up(target, topic, WARM_SECONDS)
+SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
+    "startup": Bench.startup,
+    "restart": Bench.restart,
+    "producers": Bench.producers,
+    "client": Bench.client,
+    "protocol": Bench.protocol,
+    "durable": Bench.durable,
+    "applications": Bench.applications,
+    "growth": Bench.growth,  # last, because it leaves 10,000 partitions on each broker
+}
 
 
-def _say(what: str) -> None:
-    print(f"measuring: {what}", file=sys.stderr, flush=True)
+def _parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Measure Ottla beside Apache Kafka and the C baseline.")
+    parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)")
+    parser.add_argument("--systems", default=",".join(("floor", *BROKERS)), help="also noida (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="samples per load and system (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=0.3, help="length of a sample (default: %(default)s)")
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--only", default="", metavar="REGEX", help="measure only the loads whose names match")
+    output.add_argument("--write", type=Path, metavar="PAGE", help="update this page and the chart beside it")
+    options = parser.parse_args()
+    unknown = {*options.sections} - {*SECTIONS} | {*options.systems.split(",")} - {*SYSTEMS}
+    if unknown:
+        parser.error(f"unknown section or system: {', '.join(sorted(unknown))}")
+    return options
 
 
-def format_table(cells: Mapping[str, Cells]) -> str:
-    """Return a Markdown table with a column for each system."""
-    systems = list(cells)
-    lines = list(dict.fromkeys(line for measured in cells.values() for line in measured))
-    rows = [_row(["", *systems]), "|---" * (len(systems) + 1) + "|"]
-    rows += [_row([line, *(_format_cell(cells[system].get(line, [])) for system in systems)]) for line in lines]
-    return "\n".join(rows)
-
-
-def _row(cells: Iterable[str]) -> str:
-    return "| " + " | ".join(cells) + " |"
-
-
-def _format_cell(values: Sequence[float]) -> str:
-    if not values:
-        return "–"
-    median = f"{statistics.median(values):,g}"
-    return median if len(values) == 1 else f"{median} ({min(values):,g} to {max(values):,g})"
-
-
-def describe_machine() -> str:
-    """Return a sentence about where this was measured."""
-    model = next(
-        (
-            line.partition(":")[2].strip()
-            for line in Path("/proc/cpuinfo").read_text().splitlines()
-            if "model name" in line
-        ),
-        platform.machine(),
-    )
-    return f"{os.cpu_count()} cores ({model}), CPython {platform.python_version()}, {platform.system()}"
-
-
-def write_into(page: Path, text: str, mark: str = MARK) -> None:
-    """Put the text between the two marks of a page that have this word."""
-    begin, end = f"<!-- {mark} begins -->", f"<!-- {mark} ends -->"
-    before, _, rest = page.read_text().partition(begin)
-    _, _, after = rest.partition(end)
-    page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
-
-
-def available(names: Sequence[str], sheet: Sheet) -> list[System]:
-    """Prepare the systems; returns those that could be had and notes why the others could not."""
-    found = []
-    for name in names:
-        try:
-            SYSTEMS[name].prepare()
-        except Unavailable as reason:
-            sheet.note(f"not measured: {reason}")
-        else:
-            found.append(SYSTEMS[name])
-    return found
+def _run_section(bench: Bench, name: str, page: Path | None) -> bool:
+    """Measure and report one section. Returns whether all of its loads succeeded."""
+    begin = time.monotonic()
+    try:
+        sheets = SECTIONS[name](bench)
+    except (LoadFailed, OSError) as failure:
+        progress(f"section {name} failed: {failure}")
+        return False
+    rounds = max((len(values) for cells in sheets[0].cells.values() for values in cells.values()), default=0)
+    text = "\n\n".join([*(sheet.format() for sheet in sheets), f"Medians of {rounds} rounds on {describe_machine()}."])
+    print(f"## {name}\n\n{text}\n", flush=True)
+    if page is not None:
+        write_into(page, text, name)
+        page.with_suffix(".svg").write_text(draw(cpu_ratios(page.read_text())))
+    progress(f"section {name}: {time.monotonic() - begin:.0f} s")
+    return not any(sheet.notes for sheet in sheets)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Measure all systems side by side.")
-    parser.add_argument("--systems", default=",".join(SYSTEMS), help="names, separated by commas (%(default)s)")
-    parser.add_argument("--megabytes", type=int, default=256, help="size of one large load (%(default)s)")
-    parser.add_argument("--turns", type=int, default=5, help="how often each load is measured (%(default)s)")
-    parser.add_argument("--write", type=Path, help="a page to put the table into, between its marks")
-    options = parser.parse_args()
-    sheet = Sheet()
+    options = _parse_options()
     try:
-        loadgen = prepare_loadgen()
+        prepare_loadgen()
     except Unavailable as reason:
         sys.exit(f"nothing was measured: {reason}")
-    systems = available(options.systems.split(","), sheet)
-    Bench(systems, loadgen, options.turns, options.megabytes, sheet).run()
-    header = f"{options.turns} turns of {options.megabytes} MB on {describe_machine()}."
-    text = "\n".join(
-        [header, "", format_table(sheet.cells), *(["", *(f"* {n}" for n in sheet.notes)] if sheet.notes else [])]
-    )
-    print(text)
-    if options.write is not None:
-        write_into(options.write, text)
+    raise_descriptor_limit()
+    with Bench(options) as bench:
+        results = [
+            _run_section(bench, name, options.write) for name in SECTIONS if name in (options.sections or SECTIONS)
+        ]
+    sys.exit(0 if all(results) else 1)
 
 
 if __name__ == "__main__":

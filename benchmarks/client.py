@@ -1,32 +1,25 @@
-"""Our client beside aiokafka and kafka-python: records of 100 bytes, one partition, one broker, one run.
+"""Ottla's client beside confluent-kafka, aiokafka and kafka-python: records of 100 bytes in one partition.
 
-    python -m benchmarks.client [-b HOST:PORT] [--records 100000] [--rounds 3] [--batch-size 65536]
-
-Without -b it starts an Ottla. Rounds are interleaved; a cell is the median of records per second (lowest to highest).
-"batches" reads as many records at a time as the client likes, "one by one" iterates. All clients get the same batch
-size and linger; kafka-python and aiokafka keep their other defaults.
+All producers are idempotent and have the same batch size and linger time. Other settings are each client's defaults.
 """
 
 from __future__ import annotations
 
-import argparse
-import asyncio
-import statistics
-import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Final
 from uuid import uuid4
 
 import uvloop
 
-from ottla.client import Admin, Consumer, Producer, ProducerSettings
+from benchmarks.report import Sheet
+from benchmarks.target import LoadFailed, Target
+from ottla.client import Consumer, Producer, ProducerSettings
 
 VALUE: Final = b"x" * 100
 LINGER_MS: Final = 5
+RECORDS: Final = 50_000
+BATCH_BYTES: Final = 65_536
 
 Timing = Callable[[str, str, int, int], float]
 """Bootstrap, topic, records, batch size to seconds."""
@@ -142,90 +135,73 @@ def _kafka_python_consume(bootstrap: str, topic: str, records: int, *, is_single
         consumer.close()
 
 
+def _confluent_produce(bootstrap: str, topic: str, records: int, batch_size: int) -> float:
+    import confluent_kafka
+
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": bootstrap, "batch.size": batch_size, "linger.ms": LINGER_MS, "enable.idempotence": True}
+    )
+    producer.produce(topic, VALUE)
+    producer.flush(30)
+    started = time.perf_counter()
+    for _ in range(records):
+        producer.produce(topic, VALUE)
+    if producer.flush(30):
+        raise LoadFailed("confluent-kafka did not deliver all records")
+    return time.perf_counter() - started
+
+
+def _confluent_consume(bootstrap: str, topic: str, records: int, *, is_single: bool) -> float:
+    import confluent_kafka
+
+    # A short fetch wait only keeps `close`, which is not timed, from waiting for the last fetch.
+    settings = {"group.id": "unused", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": bootstrap, **settings})
+    try:
+        consumer.list_topics(topic, 30)
+        started = time.perf_counter()
+        consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])
+        count = 0
+        while count < records:
+            count += consumer.poll(1) is not None if is_single else len(consumer.consume(1000, 1))
+        return time.perf_counter() - started
+    finally:
+        consumer.close()
+
+
 def _on_loop(work: Callable[..., Any]) -> Timing:
     return lambda *arguments: float(uvloop.run(work(*arguments)))
 
 
-SYSTEMS: Final[dict[str, dict[str, Timing]]] = {
-    "ottla": {
+CLIENTS: Final[dict[str, dict[str, Timing]]] = {
+    "Ottla": {
         "produce": _on_loop(_ottla_produce),
-        "batches": _on_loop(_ottla_batches),
-        "one by one": _on_loop(_ottla_single),
+        "consume in batches": _on_loop(_ottla_batches),
+        "consume one by one": _on_loop(_ottla_single),
+    },
+    "confluent-kafka": {
+        "produce": _confluent_produce,
+        "consume in batches": lambda b, t, n, s: _confluent_consume(b, t, n, is_single=False),
+        "consume one by one": lambda b, t, n, s: _confluent_consume(b, t, n, is_single=True),
     },
     "aiokafka": {
         "produce": _on_loop(_aiokafka_produce),
-        "batches": lambda b, t, n, s: float(uvloop.run(_aiokafka_consume(b, t, n, is_single=False))),
-        "one by one": lambda b, t, n, s: float(uvloop.run(_aiokafka_consume(b, t, n, is_single=True))),
+        "consume in batches": lambda b, t, n, s: float(uvloop.run(_aiokafka_consume(b, t, n, is_single=False))),
+        "consume one by one": lambda b, t, n, s: float(uvloop.run(_aiokafka_consume(b, t, n, is_single=True))),
     },
     "kafka-python": {
         "produce": _kafka_python_produce,
-        "batches": lambda b, t, n, s: _kafka_python_consume(b, t, n, is_single=False),
-        "one by one": lambda b, t, n, s: _kafka_python_consume(b, t, n, is_single=True),
+        "consume in batches": lambda b, t, n, s: _kafka_python_consume(b, t, n, is_single=False),
+        "consume one by one": lambda b, t, n, s: _kafka_python_consume(b, t, n, is_single=True),
     },
 }
 
 
-@contextmanager
-def broker() -> Iterator[str]:
-    """Run an Ottla in a process of its own and yield its address."""
-    with tempfile.TemporaryDirectory(prefix="bench-client-") as folder:
-        command = [sys.executable, "-m", "ottla.cli.main", "serve", "--data", folder, "--listen", "127.0.0.1:0"]
-        with subprocess.Popen(
-            [*command, "-o", "ottla.flush.policy=os"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
-        ) as process:
-            assert process.stdout is not None
-            try:
-                yield process.stdout.readline().rsplit(" ", 1)[1].strip()
-            finally:
-                process.terminate()
-
-
-async def _create(bootstrap: str, topic: str) -> None:
-    async with Admin(bootstrap) as admin:
-        await admin.create_topic(topic, partitions=1)
-
-
-def measure(bootstrap: str, records: int, rounds: int, batch_size: int) -> dict[str, dict[str, list[float]]]:
-    """Return records per second by line and system, one for each round."""
-    found: dict[str, dict[str, list[float]]] = {}
+def measure_clients(target: Target, rounds: int) -> Sheet:
+    sheet = Sheet("Records/s")
     for _ in range(rounds):
-        for system, loads in SYSTEMS.items():
-            topic = f"bench-{uuid4().hex[:8]}"
-            asyncio.run(_create(bootstrap, topic))
-            for line, load in loads.items():
-                rate = records / load(bootstrap, topic, records, batch_size)
-                found.setdefault(line, {}).setdefault(system, []).append(rate)
-    return found
-
-
-def print_table(found: dict[str, dict[str, list[float]]]) -> None:
-    """Print medians, ranges and how many times faster ours is."""
-    print("| records/s | " + " | ".join(SYSTEMS) + " |")
-    print("|---|" + "---|" * len(SYSTEMS))
-    for line, systems in found.items():
-        ours = statistics.median(systems["ottla"])
-        cells = []
-        for system, rates in systems.items():
-            median = statistics.median(rates)
-            times = "" if system == "ottla" else f", {ours / median:.1f}x"
-            cells.append(f"{median:,.0f} ({min(rates):,.0f}-{max(rates):,.0f}{times})")
-        print(f"| {line} | " + " | ".join(cells) + " |")
-
-
-def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description="Measure our client beside aiokafka and kafka-python.")
-    parser.add_argument("-b", "--bootstrap")
-    parser.add_argument("--records", type=int, default=100_000)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--batch-size", type=int, default=65_536)
-    options = parser.parse_args()
-    if options.bootstrap:
-        print_table(measure(options.bootstrap, options.records, options.rounds, options.batch_size))
-        return
-    with broker() as bootstrap:
-        print_table(measure(bootstrap, options.records, options.rounds, options.batch_size))
-
-
-if __name__ == "__main__":
-    main()
+        for client, loads in CLIENTS.items():
+            topic = target.create_topic(f"bench-{uuid4().hex[:8]}", 1)
+            for row, load in loads.items():
+                sheet.put(client, row, round(RECORDS / load(target.address, topic, RECORDS, BATCH_BYTES), -2))
+    return sheet

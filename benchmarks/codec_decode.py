@@ -1,9 +1,6 @@
-"""What one message costs to decode and to encode: the hot ones, flat and schema-driven, and the header.
+"""CPU microseconds to decode and encode frequent messages, beside kio where it has them. The best run counts.
 
-    python -m benchmarks.codec_decode
-
-Prints one line each, in microseconds of CPU time, beside kio's Rust code where kio has the message. Each figure is the
-best of several runs, so that what else the machine does counts little. It says which build it measured.
+python -m benchmarks.codec_decode
 """
 
 from __future__ import annotations

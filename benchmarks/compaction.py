@@ -1,11 +1,10 @@
-"""Compact the same log by Kafka's cleaner and by ours, one after the other, and print a table.
+"""Compact the same log with Kafka's cleaner and with Ottla's.
 
     python -m benchmarks.compaction [--megabytes 1024] [--size 1000] [--copies 10] [--codec none] [--rounds 1]
 
-A broker of ours writes the log once: random keys, each about `--copies` times, in batches of 16 KB. Both systems then
-start on a copy of that directory, in which the topic is not compacted yet. Measured is from the moment at which its
-`cleanup.policy` becomes `compact` until `cleaner-offset-checkpoint` says that all but the active segment is clean. Both
-have one thread for it and Kafka's default buffers. What stays must be the same size, else that is said.
+The log has random keys, each about `--copies` times, in batches of 16 KB. Each system starts on a copy, with one
+cleaner thread and Kafka's default buffers. It is timed from setting `cleanup.policy=compact` until the cleaner's
+checkpoint reaches the active segment. Differing result sizes are reported.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.bench import describe_machine, format_table
-from benchmarks.loads import Target
 from benchmarks.processes import Running, find_free_port, running
+from benchmarks.report import describe_machine, format_table
 from benchmarks.systems import ROOT, SYSTEMS, prepare_loadgen
+from benchmarks.target import Target
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
@@ -65,7 +64,7 @@ def command(system: str, folder: Path, port: int) -> list[str]:
 
 
 def compact(system: str, log: Path, loadgen: Path) -> dict[str, float]:
-    """Start a system on a copy of the log, have it compacted, and return what that took."""
+    """Compact a copy of the log and return the measurements."""
     with tempfile.TemporaryDirectory(prefix=f"compact-{system}-") as folder:
         data = Path(folder) / "data"
         shutil.copytree(log, data)
@@ -139,7 +138,7 @@ def main() -> None:
     )
     after = {name: statistics.median(cells[name]["MB after"]) for name in names}
     if len(set(after.values())) > 1:
-        print(f"\nWhat stays differs: {after}")
+        print(f"\nThe compacted sizes differ: {after}")
 
 
 if __name__ == "__main__":

@@ -1,18 +1,17 @@
-"""Kill the broker under its producers, again and again, and check that it lost nothing that it had acknowledged.
+"""Kill the broker repeatedly under load and check that nothing acknowledged is lost.
 
     SECONDS=120 SEED=7 python -m benchmarks.crash
 
-Three producers and a group write all the time while the broker dies by SIGKILL at a random moment, mostly at work,
-sometimes while it starts, and now and then is stopped in order. After every start everything that came since is read:
+Three producers and a committer run while the broker gets SIGKILL at random times, sometimes during startup, or is shut
+down cleanly. After each restart:
 
-* what was acknowledged is there, at the offset that was told, in the order of sending;
-* of the idempotent ones (librdkafka's and ours) every number is there once, without a gap, and none was refused;
-* of the one without retries no number is there twice;
-* a compacted topic has each key's newest acknowledged value, or a later one;
-* a group's offset is the newest acknowledged, or a later one.
+* Acknowledged records are at their reported offsets, in order.
+* The idempotent producers have no duplicates, gaps or errors.
+* The producer without retries has no duplicates.
+* Compacted keys and committed offsets have the last acknowledged value or a later one.
 
-Ends with 1 and keeps the data when something is lost. SIGKILL leaves the page cache alone, so this is about the
-broker's own order of writes, its recovery and its memory of producers; `tests/storage/crashes.py` cuts the power too.
+On a violation it exits with 1 and keeps the data. SIGKILL preserves the page cache; `tests/storage/crashes.py` covers
+power loss.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ COMPACTED: Final = {
 
 
 class Lost(Exception):
-    """The broker broke a promise; the message says which."""
+    """A durability check failed."""
 
 
 class Victim:
@@ -91,7 +90,7 @@ class Victim:
 
     @property
     def said(self) -> str:
-        """What it said since it was started last."""
+        """The broker's output since its last startup."""
         return self._log.read_bytes()[self._begun_at :].decode(errors="replace")
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:
@@ -105,7 +104,7 @@ class Victim:
 
 
 def read(address: str, topic: str, offset: int) -> Iterator[Message]:
-    """Yield every record of partition 0 from an offset to what is its end now."""
+    """Yield the records of partition 0 from an offset to its current end."""
     settings = {"bootstrap.servers": address, "group.id": "reader", "enable.auto.commit": False, "log_level": 0}
     consumer = Consumer({**settings, "fetch.wait.max.ms": 10, "auto.offset.reset": "error", "check.crcs": True})
     try:
@@ -126,7 +125,7 @@ def read(address: str, topic: str, offset: int) -> Iterator[Message]:
 
 
 class Check:
-    """Reads a writer's topic from where it stopped, and compares with what was acknowledged."""
+    """Reads a writer's new records and compares them with its acknowledgements."""
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer
@@ -134,7 +133,7 @@ class Check:
         self._position = 0
         self._newest = -1
         self._unmatched: dict[int, int] = {}
-        """Number by offset of what was read and is not known to be acknowledged."""
+        """Records that were read but are not yet known to be acknowledged: offset to number."""
 
     def run(self) -> None:
         """Raises `Lost`."""
@@ -163,7 +162,7 @@ class Check:
 
 
 class CompactedCheck:
-    """Reads a compacted topic whole: each key's newest value counts."""
+    """Reads a whole compacted topic and checks each key's latest value."""
 
     def __init__(self, writer: Writer) -> None:
         self.writer = writer
@@ -213,7 +212,7 @@ def create_topics(address: str) -> None:
 
 
 class Run:
-    """Rounds of work, death and checks."""
+    """Rounds of load, kill and verification."""
 
     def __init__(self, folder: Path, dice: random.Random) -> None:
         self.dice = dice

@@ -1,105 +1,61 @@
-"""What CI holds the broker to: CPU time, which noise hardly moves, against the C floor of the same run.
+"""The performance gate of CI: broker CPU relative to the C baseline in the same run.
 
     python -m benchmarks.gate
 
-CPU per GB on the two large produce loads and per request on single records may be so many times the floor's. Both run
-beside each other and are measured by turns with the same bytes; the best of each counts, since whatever else the
-machine does can only add to it. A cell that fails is measured a few times more before it counts.
+Both systems take the same produce loads in alternation. Each one's best sample counts, because noise only adds CPU
+time. A load that exceeds its limit gets more rounds before it fails.
 """
 
 from __future__ import annotations
 
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
-from benchmarks.loads import PRODUCE_16K, PRODUCE_64K, PRODUCE_ONE, Measured, ProduceLoad, Target
-from benchmarks.processes import find_free_port, running
-from benchmarks.systems import SYSTEMS, System, Unavailable, prepare_loadgen
+from benchmarks.loads import PRODUCE_16K, PRODUCE_64K, PRODUCE_ONE
+from benchmarks.rounds import Load, take_sample
+from benchmarks.systems import SYSTEMS, Unavailable, prepare_loadgen
+from benchmarks.target import started
 
-WARM_SECONDS: Final = 2.0
-MEGABYTES: Final = 256
+SAMPLE_SECONDS: Final = 1.0
 ROUNDS: Final = 3
-MOST_ROUNDS: Final = 24
-TOPIC: Final = "gate"
-FLOOR: Final = "floor"
-BROKER: Final = "ottla-os"
+MAX_ROUNDS: Final = 24
+BASELINE: Final = SYSTEMS["floor"]
+BROKER: Final = SYSTEMS["ottla-os"]
+LIMITS: Final = ((PRODUCE_16K, 2.0), (PRODUCE_64K, 2.0), (PRODUCE_ONE, 3.5))
 
 
-@dataclass(frozen=True, slots=True)
-class Gate:
-    """One load, the figure that is compared, and how many times the floor's it may be."""
-
-    load: ProduceLoad
-    figure: Callable[[Measured], float]
-    unit: str
-    limit: float
-
-
-GATES: Final = (
-    Gate(PRODUCE_16K, lambda measured: measured.cpu_seconds_per_gb, "CPU s/GB", 2.0),
-    Gate(PRODUCE_64K, lambda measured: measured.cpu_seconds_per_gb, "CPU s/GB", 2.0),
-    Gate(PRODUCE_ONE, lambda measured: measured.cpu_us_per_request, "CPU µs/request", 3.5),
-)
-
-
-@dataclass(frozen=True, slots=True)
-class Contestant:
-    """A system that runs and is warm."""
-
-    target: Target
-    gate: Gate
-
-    def measure(self) -> float:
-        """Measure once. Raises `LoadFailed`."""
-        return self.gate.figure(self.gate.load.run(self.target, TOPIC, megabytes=MEGABYTES))
-
-
-@contextmanager
-def contestant(system: System, loadgen: Path, gate: Gate) -> Iterator[Contestant]:
-    """Start a system and warm it up. Raises `LoadFailed`."""
-    with tempfile.TemporaryDirectory(prefix=f"gate-{system.name}-") as folder:
-        port = find_free_port(system.ports)
-        with running(system.command(Path(folder), port), Path(folder) / "log") as server:
-            target = Target(loadgen, f"127.0.0.1:{port}", server)
-            target.call("ready", topic="ready", timeout=20)
-            gate.load.create(target, TOPIC)
-            gate.load.warm_up(target, TOPIC, WARM_SECONDS)
-            yield Contestant(target, gate)
-
-
-def passes(gate: Gate, loadgen: Path) -> bool:
-    """Measure both systems by turns, print a line, and return whether the limit holds for the best of each."""
-    floors: list[float] = []
+def passes(load: Load, limit: float) -> bool:
+    """Measure one load, print the result and return whether it is within the limit."""
+    baselines: list[float] = []
     brokers: list[float] = []
-    with contestant(SYSTEMS[FLOOR], loadgen, gate) as floor, contestant(SYSTEMS[BROKER], loadgen, gate) as broker:
-        while len(floors) < ROUNDS or (min(brokers) > gate.limit * min(floors) and len(floors) < MOST_ROUNDS):
-            floors.append(floor.measure())
-            brokers.append(broker.measure())
-    times = min(brokers) / min(floors)
-    holds = times <= gate.limit
+    with (
+        started(BASELINE) as baseline,
+        started(BROKER) as broker,
+        load.open(baseline) as run_baseline,
+        load.open(broker) as run_broker,
+    ):
+        while len(brokers) < ROUNDS or (min(brokers) > limit * min(baselines) and len(brokers) < MAX_ROUNDS):
+            baselines.append(take_sample(load, run_baseline, baseline, SAMPLE_SECONDS)[1])
+            brokers.append(take_sample(load, run_broker, broker, SAMPLE_SECONDS)[1])
+    ratio = min(brokers) / min(baselines)
     print(
-        f"gate: {gate.load.name}: {min(brokers):.2f} {gate.unit}, floor {min(floors):.2f}, {times:.2f} times"
-        f" (limit {gate.limit:g}, best of {len(floors)}): {'ok' if holds else 'ABOVE THE LIMIT'}",
+        f"gate: {load.name}: {min(brokers):.1f} CPU µs/{load.unit}, {ratio:.2f} times the C baseline"
+        f" (limit {limit:g}, best of {len(brokers)}): {'ok' if ratio <= limit else 'ABOVE THE LIMIT'}",
         flush=True,
     )
-    return holds
+    return ratio <= limit
 
 
 def main() -> None:
     begin = time.monotonic()
     try:
-        loadgen = prepare_loadgen()
-        for name in (FLOOR, BROKER):
-            SYSTEMS[name].prepare()
+        prepare_loadgen()
+        BASELINE.prepare()
+        BROKER.prepare()
     except Unavailable as reason:
         sys.exit(f"gate: {reason}")
-    held = [passes(gate, loadgen) for gate in GATES]
+    held = [passes(load, limit) for load, limit in LIMITS]
     print(f"gate: {sum(held)} of {len(held)} limits hold, measured in {time.monotonic() - begin:.0f} s")
     if not all(held):
         sys.exit(1)

@@ -1,11 +1,9 @@
-"""Many live groups at once, as a client sees them: how long heartbeats take, and whether anybody is expelled.
+"""Heartbeat latency and expelled members with many active groups, on any broker.
 
     python -m benchmarks.group_load ADDRESS [--groups 1000] [--members 10] [--connections 100] [--seconds 60]
 
-Speaks to any broker at ADDRESS (set `group.initial.rebalance.delay.ms=100` there, so that members join together).
-Members of a group sit on different connections; each sends a heartbeat every three seconds, as clients do, from the
-moment its group is formed. Heartbeats are encoded beforehand and their answers read at a fixed place, so that this
-process is idle most of the time; how late it sent them itself is measured too.
+Set `group.initial.rebalance.delay.ms=100` on the broker so that members join together. Each member sends a pre-encoded
+heartbeat every three seconds. The client's own lag is reported too.
 """
 
 from __future__ import annotations
@@ -35,13 +33,13 @@ from ottla.protocol.schema import Message
 
 HEARTBEAT_SECONDS: Final = 3.0
 SESSION_TIMEOUT_MS: Final = 10_000
-"""What clients had for long by default; three heartbeats fit into it."""
+"""The default of older clients: three heartbeat intervals."""
 JOIN_VERSION: Final = 3
-"""The last in which members join in one step."""
+"""The last version in which members join with one request."""
 SYNC_VERSION: Final = 2
 HEARTBEAT_VERSION: Final = 3
 ERROR_AT: Final = 8
-"""Where the error code of a Heartbeat v3 answer stands: behind the correlation id and the throttle time."""
+"""The position of the error code in a Heartbeat v3 response."""
 SIZE_BYTES: Final = 4
 NOT_READY: Final = (14, 15, 16)
 """Error codes of a coordinator that is still getting ready: loading, not available, not this one."""
@@ -51,7 +49,7 @@ Answered = Callable[[memoryview], None]
 
 
 def encode_frame(request: Message, version: int) -> bytes:
-    """Return a request as it goes over the wire."""
+    """Return a request's frame."""
     key = type(request).SCHEMA.key
     assert key is not None
     frame = encode_request_header(RequestHeader(key, version, 1, "load")) + encode(request, version)
@@ -59,7 +57,7 @@ def encode_frame(request: Message, version: int) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """One connection. What is sent waits for nothing here; a broker answers in order."""
+    """A pipelined connection."""
 
     def __init__(self) -> None:
         self._received = bytearray()
@@ -87,7 +85,7 @@ class Connection(asyncio.Protocol):
         del received[:position]
 
     async def ask(self, request: Message, version: int) -> Any:
-        """Send a request and return its answer."""
+        """Send a request and return its response."""
         key = type(request).SCHEMA.key
         assert key is not None
         waiter: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
@@ -119,7 +117,7 @@ class Member:
     error_code: int = 0
 
     async def join(self, connection: Connection) -> str:
-        """Join, and return who leads."""
+        """Join the group and return its leader."""
         request = JoinGroupRequest(
             group_id=self.group_id,
             session_timeout_ms=SESSION_TIMEOUT_MS,
@@ -152,7 +150,7 @@ class Member:
 
 
 async def form(members: Sequence[Member], connections: Sequence[Connection]) -> None:
-    """Have these be one group; each joins on a connection of its own, where it holds nobody up."""
+    """Form a group. Each member joins on its own connection, because JoinGroup blocks it."""
     places = list(zip(members, connections, strict=True))
     leaders = await asyncio.gather(*(member.join(connection) for member, connection in places))
     while len({member.generation_id for member in members}) > 1:  # some came late: all join again
@@ -162,7 +160,7 @@ async def form(members: Sequence[Member], connections: Sequence[Connection]) -> 
 
 @dataclass(slots=True)
 class GroupFigures:
-    """What one run gave, in milliseconds and seconds."""
+    """The results of one run."""
 
     forming_s: float
     heartbeats: int
@@ -172,13 +170,13 @@ class GroupFigures:
     p99_ms: float
     max_ms: float
     cpu_s: float
-    """What the broker used in that time, where somebody could tell."""
+    """The broker's CPU time, if known."""
     own_lag_p99_ms: float
-    """How late this client was in sending; above some milliseconds its other figures mean little."""
+    """The client's delay in sending. Above a few milliseconds, the latencies are unreliable."""
 
 
 class Beating:
-    """The heartbeats of all members that are there, at moments of their own, each on one of the connections."""
+    """Sends the staggered heartbeats of all members over shared connections."""
 
     def __init__(self, connections: Sequence[Connection]) -> None:
         self.latencies: array[float] = array("d")
@@ -198,7 +196,7 @@ class Beating:
         self._members += 1
 
     async def run(self, is_over: Callable[[], bool]) -> None:
-        """Send what is due until it is over."""
+        """Send due heartbeats until the run ends."""
         due = self._due
         while not is_over():
             now = time.monotonic()
@@ -237,10 +235,7 @@ async def run_load(
     seconds: float = 60,
     cpu_seconds: Callable[[], float] = float,
 ) -> GroupFigures:
-    """Form the groups, have them live for some seconds, and return what it was like.
-
-    `cpu_seconds` tells what the broker has used so far.
-    """
+    """Form the groups and run them for some seconds. `cpu_seconds` returns the broker's CPU time so far."""
     joining = [await connect(address) for _ in range(connections)]
     beating = Beating([await connect(address) for _ in range(connections)])
     while (await joining[0].ask(FindCoordinatorRequest(key="g"), 0)).error_code:
@@ -286,7 +281,7 @@ async def run_load(
 
 
 def on_loop(work: Coroutine[Any, Any, GroupFigures]) -> GroupFigures:
-    """Run on the loop that costs this process least."""
+    """Run the load on uvloop."""
     return uvloop.run(work)
 
 

@@ -1,11 +1,9 @@
-"""Consumer groups on Ottla and on Kafka in one run: many live ones, and a start with many committed offsets.
+"""Consumer groups on Ottla and Kafka: many active groups, and startup with many committed offsets.
 
     python -m benchmarks.groups [--systems kafka,ottla] [--seconds 60] [--write docs/performance.md]
 
-First 1,000 groups of 10 members over 100 connections (`group_load`), then a fresh broker that gets 100,000 committed
-offsets and is started again: the time from its start until every shard of the offsets topic answers for them, beside
-the same with next to none. What is to hold: nobody is expelled, the 99th percentile of heartbeats is under 50 ms, and
-100,000 offsets load within 2 s.
+First, 1,000 groups of 10 members send heartbeats over 100 connections (`group_load`). Then a new broker is restarted
+with 50 and with 100,000 committed offsets, and timed until every shard serves them.
 """
 
 from __future__ import annotations
@@ -22,10 +20,10 @@ from typing import Any, Final
 
 import uvloop
 
-from benchmarks.bench import Sheet, available, describe_machine, format_table, write_into
 from benchmarks.group_load import Connection, connect, run_load
 from benchmarks.processes import Running, find_free_port, running
-from benchmarks.systems import System
+from benchmarks.report import Sheet, describe_machine, write_into
+from benchmarks.systems import System, available
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.offset_commit import (
@@ -47,12 +45,12 @@ TOPIC: Final = "committed"
 READY_TIMEOUT_S: Final = 60.0
 PAUSE_S: Final = 0.005
 SETTING: Final = "group.initial.rebalance.delay.ms=100"
-"""Members that come within it are one generation; Kafka's default of 3 s would only make the run longer."""
+"""Members that join within this delay share a generation. The default of 3 s would only lengthen the run."""
 MARK: Final = "groups"
 
 
 def _command(system: System, data: Path, port: int) -> list[str]:
-    """The system's own command with our one setting, which each takes in its own way."""
+    """Return the system's command with `SETTING` added."""
     return [*system.command(data, port), *(["-o"] if system.name.startswith("ottla") else []), SETTING]
 
 
@@ -65,7 +63,7 @@ def _started(system: System, folder: Path) -> Iterator[tuple[Running, str]]:
 
 
 async def _connect_when_up(address: str, server: Running) -> Connection:
-    """Wait until somebody listens. Raises `TimeoutError` with what the server printed."""
+    """Wait until the broker listens. Raises `TimeoutError` with its output."""
     deadline = time.monotonic() + READY_TIMEOUT_S
     while True:
         try:
@@ -98,7 +96,7 @@ def _group(number: int) -> str:
 
 
 async def _commit(connection: Connection, group_id: str, partitions: int) -> None:
-    """Commit one offset for each partition, again while the group's shard is not ready."""
+    """Commit an offset for each partition, retrying until the group's shard is loaded."""
     rows = [
         OffsetCommitRequestPartition(partition_index=number, committed_offset=number + 1, committed_metadata="")
         for number in range(partitions)
@@ -136,7 +134,7 @@ def _offset(group: Any) -> int:
 
 
 def measure_live_groups(system: System, seconds: float, sheet: Sheet) -> None:
-    """Have many groups live on a fresh broker."""
+    """Run many groups on a new broker."""
     with (
         tempfile.TemporaryDirectory(prefix=f"groups-{system.name}-") as folder,
         _started(system, Path(folder)) as (
@@ -149,21 +147,21 @@ def measure_live_groups(system: System, seconds: float, sheet: Sheet) -> None:
             (await _connect_when_up(address, server)).close()
             found = await run_load(address, seconds=seconds, cpu_seconds=server.cpu_seconds)
             name = system.name
-            sheet.put(name, "forming 1,000 groups of 10, s", found.forming_s, 1)
+            sheet.put(name, "forming 1,000 groups of 10, s", found.forming_s)
             sheet.put(name, "heartbeats", found.heartbeats)
             sheet.put(name, "members expelled", found.expelled)
-            sheet.put(name, "heartbeats not answered", found.unanswered)
-            sheet.put(name, "heartbeat p50, ms", found.p50_ms, 2)
-            sheet.put(name, "heartbeat p99, ms", found.p99_ms, 2)
-            sheet.put(name, "heartbeat max, ms", found.max_ms, 1)
-            sheet.put(name, "broker CPU s in that time", found.cpu_s, 1)
-            sheet.put(name, "sent late by the client itself, p99 ms", found.own_lag_p99_ms, 2)
+            sheet.put(name, "heartbeats without a response", found.unanswered)
+            sheet.put(name, "heartbeat p50, ms", found.p50_ms)
+            sheet.put(name, "heartbeat p99, ms", found.p99_ms)
+            sheet.put(name, "heartbeat max, ms", found.max_ms)
+            sheet.put(name, "broker CPU during the heartbeats, s", found.cpu_s)
+            sheet.put(name, "client send lag p99, ms", found.own_lag_p99_ms)
 
         uvloop.run(load())
 
 
 def measure_load_of_offsets(system: System, sheet: Sheet) -> None:
-    """Start a broker with next to no committed offsets, then with 100,000."""
+    """Time startup with 50 committed offsets, then with 100,000."""
     with tempfile.TemporaryDirectory(prefix=f"offsets-{system.name}-") as name:
         folder = Path(name)
         few = _one_group_of_each_shard()
@@ -200,10 +198,10 @@ def measure_load_of_offsets(system: System, sheet: Sheet) -> None:
         with _started(system, folder) as (server, address):
             all_at, all_cpu_s = uvloop.run(wait(address, server, PARTITIONS))
             uvloop.run(check_all(address, server))
-    sheet.put(system.name, "start until 50 committed offsets are served, s", few_at - few_began, 2)
-    sheet.put(system.name, "broker CPU s until then", few_cpu_s, 2)
-    sheet.put(system.name, "start until 100,000 are, s", all_at - all_began, 2)
-    sheet.put(system.name, "broker CPU s until then, with 100,000", all_cpu_s, 2)
+    sheet.put(system.name, "startup with 50 offsets, s", few_at - few_began)
+    sheet.put(system.name, "startup with 50 offsets, CPU s", few_cpu_s)
+    sheet.put(system.name, "startup with 100,000 offsets, s", all_at - all_began)
+    sheet.put(system.name, "startup with 100,000 offsets, CPU s", all_cpu_s)
 
 
 def main() -> None:
@@ -213,17 +211,14 @@ def main() -> None:
     parser.add_argument("--write", type=Path, help="a page to put the table into, between its marks")
     options = parser.parse_args()
     sheet = Sheet()
-    for system in available(options.systems.split(","), sheet):
+    for system in available(options.systems.split(",")):
         print(system.name, file=sys.stderr, flush=True)
         try:
             measure_live_groups(system, options.seconds, sheet)
             measure_load_of_offsets(system, sheet)
         except (TimeoutError, AssertionError, ConnectionError) as failure:
             sheet.note(f"{system.name}: {failure}")
-    header = f"{options.seconds:g} s on {describe_machine()}, {time.strftime('%Y-%m-%d')}."
-    text = "\n".join(
-        [header, "", format_table(sheet.cells), *(["", *(f"* {n}" for n in sheet.notes)] if sheet.notes else [])]
-    )
+    text = f"{sheet.format()}\n\nOne run of {options.seconds:g} s on {describe_machine()}."
     print(text)
     if options.write is not None:
         write_into(options.write, text, MARK)

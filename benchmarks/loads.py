@@ -1,187 +1,128 @@
-"""The loads that are put on a system, and the load generator's answers as numbers.
-
-Every load runs unmeasured first: a JVM is several times slower before it is warm.
-"""
+"""Single-partition requests from the load generator (`tools/loadgen`), which the C baseline can serve too."""
 
 from __future__ import annotations
 
-import json
-import subprocess
 import tempfile
-import time
-from dataclasses import dataclass
-from pathlib import Path
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from itertools import count
 from typing import Final
 
-from benchmarks.processes import Running
+from benchmarks.rounds import Load, Run, Sample
+from benchmarks.target import Target
 
-REQUEST_TIMEOUT_S: Final = 90
-LEADERS_SECONDS: Final = 2.0
-"""A new topic of Kafka's has no leader for a moment, which the load generator would count as errors."""
+SAMPLE_MEGABYTES: Final = 256
+"""The most that a sample of up to a second writes."""
 
-
-class LoadFailed(Exception):
-    """The load generator stopped, saw errors, or got no answer; the message is its last line."""
+_topic_numbers: Final = count()
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
-    """A running system as the load generator sees it."""
+def _touch_memory() -> None:
+    """Have the kernel hold free memory for a sample's data.
 
-    loadgen: Path
-    address: str
-    server: Running
-
-    def call(self, command: str, **flags: object) -> dict[str, float]:
-        """Run one command of the load generator. Raises `LoadFailed`."""
-        arguments = [text for name, value in flags.items() for text in (f"-{name}", str(value))]
-        try:
-            done = subprocess.run(
-                [str(self.loadgen), command, "-addr", self.address, *arguments],
-                capture_output=True,
-                text=True,
-                timeout=REQUEST_TIMEOUT_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired:
-            raise LoadFailed(f"{command}: no answer in {REQUEST_TIMEOUT_S} s") from None
-        if done.returncode or not done.stdout.strip():
-            raise LoadFailed(f"{command}: {(done.stderr or 'no output').strip()[-200:]}")
-        answer: dict[str, float] = json.loads(done.stdout.splitlines()[-1])
-        if answer.get("errors"):
-            raise LoadFailed(f"{command}: {answer['errors']:g} errors, the last with code {answer.get('last_error')}")
-        return answer
-
-
-@dataclass(frozen=True, slots=True)
-class Measured:
-    """What one load took: the generator's answer and the CPU time of the server meanwhile."""
-
-    answer: dict[str, float]
-    cpu_seconds: float
-
-    @property
-    def megabytes_per_second(self) -> float:
-        return self.answer["MBps"]
-
-    @property
-    def requests_per_second(self) -> float:
-        return self.answer["rps"]
-
-    @property
-    def cpu_seconds_per_gb(self) -> float:
-        return self.cpu_seconds / (self.answer["MBps"] * self.answer["seconds"] / 1e3)
-
-    @property
-    def cpu_us_per_request(self) -> float:
-        return self.cpu_seconds / (self.answer["rps"] * self.answer["seconds"]) * 1e6
-
-
-def _have_memory_for(megabytes: int) -> None:
-    """Have the kernel hold free memory for so much new data.
-
-    A virtual machine that gives free memory back gets it again page by page, which costs several times more than all
-    that is measured here, and whoever comes after another that left some does not pay. It keeps it for a second or two.
+    A virtual machine returns free memory to its host after a second or two. Getting it back page by page costs several
+    times more than the work that is measured.
     """
     with tempfile.TemporaryFile() as scratch:
         piece = bytes(1 << 20)
-        for _ in range(2 * megabytes):
+        for _ in range(2 * SAMPLE_MEGABYTES):
             scratch.write(piece)
 
 
-@dataclass(frozen=True, slots=True)
-class ProduceLoad:
-    """Batches of `records` records of `size` bytes, `depth` requests in progress on each of `conns` connections.
+def _megabytes(result: Mapping[str, float]) -> Sample:
+    return Sample(result["MBps"] * result["seconds"], result["seconds"])
 
-    Measured over `requests` requests, or over as many MB as the run asks for where that is None.
-    """
 
-    name: str
-    conns: int
-    depth: int
-    records: int
-    size: int
-    partitions: int
-    requests: int | None = None
+def _latencies(result: Mapping[str, float]) -> dict[str, float]:
+    return {"p50 µs": result["p50_us"], "p99 µs": result["p99_us"]}
 
-    @property
-    def is_small(self) -> bool:
-        """True where requests count, not bytes."""
-        return self.requests is not None
 
-    def create(self, target: Target, topic: str) -> None:
-        target.call("create", topic=topic, partitions=self.partitions)
-        time.sleep(LEADERS_SECONDS)
+def _plural(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number > 1)}"
 
-    def warm_up(self, target: Target, topic: str, seconds: float) -> None:
-        """Put the load on for at most so long, unmeasured."""
-        self._produce(target, topic, seconds, {"requests": 300_000} if self.is_small else {"total": 1024})
 
-    def run(self, target: Target, topic: str, *, megabytes: int) -> Measured:
-        """Measure once."""
-        if not self.is_small:
-            _have_memory_for(megabytes)
-        before = target.server.cpu_seconds()
-        amount = {"requests": self.requests} if self.requests is not None else {"total": megabytes}
-        answer = self._produce(target, topic, REQUEST_TIMEOUT_S / 2, amount)
-        return Measured(answer, target.server.cpu_seconds() - before)
+def produce_batches(kilobytes: int, conns: int) -> Load:
+    """Batches of 1 KB records, with five requests in flight and one partition per connection."""
 
-    def _produce(self, target: Target, topic: str, max_seconds: float, amount: dict[str, int]) -> dict[str, float]:
-        return target.call(
-            "produce",
-            topic=topic,
-            conns=self.conns,
-            depth=self.depth,
-            records=self.records,
-            size=self.size,
-            partitions=self.partitions,
-            maxseconds=max_seconds,
-            **amount,
+    @contextmanager
+    def open_load(target: Target) -> Iterator[Run]:
+        topic = target.create_topic(f"load{next(_topic_numbers)}", conns)
+        flags = {"topic": topic, "conns": conns, "partitions": conns, "depth": 5, "records": kilobytes}
+        yield lambda seconds: _megabytes(
+            target.call("produce", total=int(SAMPLE_MEGABYTES * max(seconds, 1)), maxseconds=seconds, **flags)
         )
 
-
-PRODUCE_16K: Final = ProduceLoad("produce 16 KB, 1 connection", 1, 5, 16, 1024, 1)
-PRODUCE_64K: Final = ProduceLoad("produce 64 KB, 4 connections", 4, 5, 64, 1024, 8)
-PRODUCE_ONE: Final = ProduceLoad("produce one record of 100 B, 16 connections", 16, 1, 1, 100, 16, requests=40_000)
-PRODUCE_ONE_PARTITION: Final = ProduceLoad("the same into one partition", 16, 1, 1, 100, 1, requests=40_000)
-PRODUCE_ONE_CONNECTION: Final = ProduceLoad("the same on one connection", 1, 1, 1, 100, 1, requests=4_000)
-PRODUCE_LOADS: Final = (PRODUCE_16K, PRODUCE_64K, PRODUCE_ONE, PRODUCE_ONE_PARTITION, PRODUCE_ONE_CONNECTION)
+    return Load(f"produce {kilobytes} KB, {_plural(conns, 'connection')}", "MB", open_load, _touch_memory)
 
 
-@dataclass(frozen=True, slots=True)
-class FetchLoad:
-    """Fetches of at most `max_bytes` of what a produce load has left, from the start over and over."""
+def produce_records(conns: int, partitions: int, configs: Mapping[str, str] | None = None) -> Load:
+    """Single records of 100 bytes; each connection waits for its response."""
 
-    name: str
-    produced: ProduceLoad
-    conns: int
-    max_bytes: int
+    @contextmanager
+    def open_load(target: Target) -> Iterator[Run]:
+        topic = target.create_topic(f"load{next(_topic_numbers)}", partitions, configs)
 
-    def warm_up(self, target: Target, topic: str, seconds: float) -> None:
-        """Put the load on for at most half as long as a produce load, unmeasured."""
-        self._fetch(target, topic, 8192, seconds / 2)
+        def run(seconds: float) -> Sample:
+            result = target.call(
+                "produce", topic=topic, conns=conns, partitions=partitions, size=100, requests=10**6, maxseconds=seconds
+            )
+            return Sample(result["requests"], result["seconds"], _latencies(result))
 
-    def run(self, target: Target, topic: str, *, megabytes: int) -> Measured:
-        """Measure once: three times the MB for large fetches, a quarter for small ones."""
-        is_large = self.max_bytes > 1 << 16
-        before = target.server.cpu_seconds()
-        answer = self._fetch(target, topic, megabytes * 3 if is_large else megabytes // 4, REQUEST_TIMEOUT_S / 2)
-        return Measured(answer, target.server.cpu_seconds() - before)
+        yield run
 
-    def _fetch(self, target: Target, topic: str, total: int, max_seconds: float) -> dict[str, float]:
-        return target.call(
-            "fetch",
-            topic=topic,
-            conns=self.conns,
-            partitions=self.produced.partitions,
-            maxbytes=self.max_bytes,
-            total=total,
-            maxseconds=max_seconds,
+    name = f"produce 100 B, {_plural(conns, 'connection')}, {_plural(partitions, 'partition')}"
+    return Load(name, "request", open_load)
+
+
+def fetch(size: str, max_bytes: int, conns: int, batch_kilobytes: int) -> Load:
+    """Fetches that read a cached log from its start, repeatedly."""
+
+    @contextmanager
+    def open_load(target: Target) -> Iterator[Run]:
+        topic = target.create_topic(f"load{next(_topic_numbers)}", conns)
+        flags = {"topic": topic, "conns": conns, "partitions": conns}
+        target.call("produce", depth=5, records=batch_kilobytes, total=SAMPLE_MEGABYTES // 2, **flags)
+        yield lambda seconds: _megabytes(
+            target.call("fetch", maxbytes=max_bytes, total=10**6, maxseconds=seconds, **flags)
         )
 
+    return Load(f"fetch {size}, {_plural(conns, 'connection')}", "MB", open_load)
 
-FETCH_LOADS: Final = (
-    FetchLoad("fetch 1 MB, 1 connection", PRODUCE_16K, 1, 1 << 20),
-    FetchLoad("fetch 1 MB, 4 connections", PRODUCE_64K, 4, 1 << 20),
-    FetchLoad("fetch 16 KB, 1 connection", PRODUCE_16K, 1, 16 << 10),
+
+@contextmanager
+def _end_to_end(target: Target) -> Iterator[Run]:
+    topic = target.create_topic(f"load{next(_topic_numbers)}", 1)
+    offset = 0
+
+    def run(seconds: float) -> Sample:
+        nonlocal offset
+        result = target.call("e2e", topic=topic, offset=offset, size=100, rate=400, seconds=seconds)
+        offset += int(result["records"])
+        return Sample(result["records"], seconds, _latencies(result))
+
+    yield run
+
+
+PRODUCE_16K: Final = produce_batches(16, 1)
+PRODUCE_64K: Final = produce_batches(64, 4)
+PRODUCE_ONE: Final = produce_records(16, 16)
+PROTOCOL_LOADS: Final = (
+    PRODUCE_16K,
+    PRODUCE_64K,
+    PRODUCE_ONE,
+    produce_records(16, 1),
+    produce_records(1, 1),
+    fetch("1 MB", 1 << 20, 1, 16),
+    fetch("1 MB", 1 << 20, 4, 64),
+    fetch("16 KB", 16 << 10, 1, 16),
+    Load("end to end at 400 records/s", "record", _end_to_end, has_fixed_rate=True),
 )
+DURABLE_LOADS: Final = tuple(produce_records(16, partitions, {"flush.messages": "1"}) for partitions in (1, 16))
+"""With flush.messages=1, Kafka also flushes before it acknowledges."""
+
+
+def warm_up_jvm(target: Target) -> None:
+    """Get a new JVM's produce and fetch paths compiled. Until then they take several times as much CPU."""
+    for load, seconds in ((PRODUCE_ONE, 15), (PRODUCE_16K, 5), (fetch("16 KB", 16 << 10, 4, 16), 10)):
+        with load.open(target) as run:
+            run(seconds)

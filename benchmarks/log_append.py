@@ -1,9 +1,6 @@
-"""What one append to a partition's log costs, beside the bare write of the same bytes.
+"""The CPU time of a log append under the `os` policy, beside a bare `os.write`. The best round counts.
 
-Question: how much does storage add to `os.write`? Policy `os`, page cache only, one partition. Each size is measured in
-rounds that alternate with the bare write; CPU time of the best round of each.
-
-    python -m benchmarks.log_append [DIRECTORY]
+python -m benchmarks.log_append [DIRECTORY]
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A server as a process: start it, read its CPU and memory from /proc, stop it.
 
-What is measured is the process and its children, so that a launcher script does not hide the server. Linux only.
+Measurements include child processes, so that a launcher script does not hide the server. Linux only.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ import random
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
-STOP_TIMEOUT_S: Final = 20.0
+STOP_TIMEOUT_S: Final = 120.0
 
 
 PORTS: Final = range(20_000, 32_000)
-"""Below those that systems give to outgoing connections: one of these could have the port before the server does."""
+"""Below the ephemeral range, so that no outgoing connection takes the port before the server binds it."""
 
 
 def find_free_port(count: int = 1) -> int:
-    """Return the first of `count` neighbouring loopback ports that nobody has now."""
+    """Return the first of `count` consecutive free loopback ports."""
     while True:
         first = random.choice(PORTS)
         if all(_is_free(port) for port in range(first, first + count)):
@@ -53,17 +53,27 @@ class Running:
         """The process ids of the server and everything that it started."""
         pids = [self.process.pid]
         for pid in pids:
-            for children in Path(f"/proc/{pid}/task").glob("*/children"):
-                pids += [int(child) for child in _read(children).split()]
+            pids += [int(child) for child in _read(Path(f"/proc/{pid}/task/{pid}/children")).split()]
         return pids
 
     def cpu_seconds(self) -> float:
         """CPU time used so far, user and system."""
-        ticks = 0
+        seconds = 0.0
         for pid in self.family:
-            fields = _read(Path(f"/proc/{pid}/stat")).rpartition(")")[2].split()
-            ticks += sum(int(field) for field in fields[11:13])
-        return ticks / TICKS_PER_SECOND
+            with suppress(OSError):  # the process has exited
+                seconds += time.clock_gettime(~pid << 3 | 2)  # clock_getcpuclockid(3); /proc counts only 10 ms ticks
+        return seconds
+
+    def jit_seconds(self) -> float:
+        """The part of `cpu_seconds` that a JVM's compiler threads used."""
+        tasks = Path(f"/proc/{self.process.pid}/task").iterdir()
+        compilers = [task for task in tasks if "CompilerThre" in _read(task / "comm")]
+        return sum(int(_read(task / "schedstat").partition(" ")[0] or 0) for task in compilers) / 1e9
+
+    def kill(self) -> None:
+        """End the server with SIGKILL."""
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
 
     def resident_mb(self) -> float:
         """Memory in use, in MB."""
@@ -71,7 +81,7 @@ class Running:
         return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS")) / 1024
 
     def log_tail(self, characters: int = 300) -> str:
-        """The last of what the server printed."""
+        """The end of the server's output."""
         return self.log.read_text(errors="replace")[-characters:].strip()
 
 
@@ -85,7 +95,7 @@ def _read(path: Path) -> str:
 
 @contextmanager
 def running(command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None) -> Iterator[Running]:
-    """Start a server in a process group of its own and stop it at the end: SIGTERM first, SIGKILL when it stays."""
+    """Start a server in a process group of its own and stop it at the end: SIGTERM first, then SIGKILL."""
     with log.open("wb") as output:
         process = subprocess.Popen(
             command,
@@ -98,7 +108,8 @@ def running(command: Sequence[str], log: Path, environment: Mapping[str, str] | 
     try:
         yield Running(process, log)
     finally:
-        _stop(process)
+        if process.returncode is None:
+            _stop(process)
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

@@ -1,10 +1,6 @@
-"""What one record costs: to walk (a produced batch), to decode (a consumer), to build (a producer).
+"""CPU time to validate, decode and build records, beside aiokafka's C code. The best run counts.
 
-    python -m benchmarks.record_walk
-
-Prints one line each, in nanoseconds of CPU time a record, beside aiokafka's C code on the same batch; and what
-`validate_produced` costs on whole batches, in microseconds. Each figure is the best of several runs, so that what else
-the machine does counts little. It says which build it measured.
+python -m benchmarks.record_walk
 """
 
 from __future__ import annotations

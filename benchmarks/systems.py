@@ -1,7 +1,4 @@
-"""The systems that are measured, how each is started, and what each needs to be there.
-
-A system that cannot be had is named with its reason; the others are measured all the same.
-"""
+"""The systems under test, and how each is installed and started."""
 
 from __future__ import annotations
 
@@ -9,10 +6,12 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from benchmarks.report import progress
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 CACHE: Final = ROOT / ".cache"
@@ -22,13 +21,13 @@ PEER: Final = "noida-db"
 
 KAFKA_JVM: Final = (
     "-Xms1g -Xmx1g -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35"
-    " -XX:+ExplicitGCInvokesConcurrent -Djava.awt.headless=true"
+    " -XX:+ExplicitGCInvokesConcurrent -Djava.awt.headless=true -XX:-UseDynamicNumberOfCompilerThreads"
 )
-"""Kafka's own defaults in its start script."""
+"""The defaults of Kafka's start script, with permanent compiler threads so that their CPU time can be read."""
 
 
 class Unavailable(Exception):
-    """A system or tool cannot be had on this machine; the message says why, in a line."""
+    """A system or tool is unavailable on this machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +73,16 @@ def _floor_command(data: Path, port: int) -> list[str]:
     return [str(CACHE / "floor"), str(data), str(port)]
 
 
-def _kafka_home() -> Path:
+def kafka_home() -> Path:
     return Path(os.environ.get("KAFKA_HOME", CACHE / f"kafka-{KAFKA_VERSION}"))
 
 
 def _prepare_kafka() -> None:
-    _run([str(TOOLS / "kafka-home"), str(_kafka_home()), KAFKA_VERSION], "kafka")
+    _run([str(TOOLS / "kafka-home"), str(kafka_home()), KAFKA_VERSION], "kafka")
 
 
 def _kafka_command(data: Path, port: int) -> list[str]:
-    return ["env", f"KAFKA_HEAP_OPTS={KAFKA_JVM}", str(TOOLS / "kafka-start"), str(_kafka_home()), str(data), str(port)]
+    return ["env", f"KAFKA_HEAP_OPTS={KAFKA_JVM}", str(TOOLS / "kafka-start"), str(kafka_home()), str(data), str(port)]
 
 
 def _prepare_peer() -> None:
@@ -104,11 +103,12 @@ def _prepare_ottla() -> None:
 
 
 def _ottla_program() -> Path:
-    return ROOT / ".venv/bin/ottla"
+    return Path(sys.executable).with_name("ottla")
 
 
 def _ottla_command(data: Path, port: int) -> list[str]:
-    return [str(_ottla_program()), "serve", "--data", str(data / "data"), "--listen", f"127.0.0.1:{port}"]
+    serve = [str(_ottla_program()), "serve", "--data", str(data / "data"), "--listen", f"127.0.0.1:{port}"]
+    return [*serve, "-o", "group.initial.rebalance.delay.ms=0"]  # as in tools/kafka-start
 
 
 def _ottla_os_command(data: Path, port: int) -> list[str]:
@@ -125,5 +125,17 @@ SYSTEMS: Final = {
         System("noida", _prepare_peer, _peer_command),
     )
 }
-"""In the order of the table. `floor` is one C thread with the same bytes and no checks; `kafka` flushes as it does by
-default (not at all), and `ottla-os` does the same; `ottla`, our default, has one fsync for all earlier appends."""
+"""`floor` is the C baseline. `kafka` and `ottla-os` leave flushing to the operating system; `ottla` is the default."""
+
+
+def available(names: Sequence[str]) -> list[System]:
+    """Prepare the named systems and return those that are available."""
+    found = []
+    for name in names:
+        try:
+            SYSTEMS[name].prepare()
+        except Unavailable as reason:
+            progress(f"not measured: {reason}")
+        else:
+            found.append(SYSTEMS[name])
+    return found

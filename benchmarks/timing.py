@@ -1,4 +1,4 @@
-"""How long one call takes, in CPU time, which noise hardly moves."""
+"""Measure a call in CPU time, which is less noisy than wall-clock time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""Producers that go on while the broker is killed under them, and remember what it acknowledged.
+"""Producers that keep sending while the broker is killed, and record its acknowledgements.
 
-Each writes numbers from 0 on to partition 0 of a topic of its own, in a thread of its own, until it is told to stop.
-What was acknowledged is handed over once, as pairs of number and offset.
+Each runs on a thread and writes consecutive numbers to partition 0 of its own topic.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from ottla.client import Producer as OurProducer
 from ottla.errors import KafkaError
 
 BURST: Final = 100
-"""Records between two short rests: the broker is to be killed in the middle of work, not of a traffic jam."""
+"""Records between short pauses, which keep a backlog from building up."""
 REST_S: Final = 0.02
 KEYS: Final = 50
 DELIVERY_TIMEOUT_S: Final = 600
@@ -27,7 +26,7 @@ PADDING: Final = b" " * 60
 
 
 class Writer:
-    """One producer. `is_exactly_once` says what may be expected of it: every number, once, without a gap."""
+    """One producer. With `is_exactly_once`, every number must be stored exactly once."""
 
     is_exactly_once = True
 
@@ -36,7 +35,7 @@ class Writer:
         self.topic = topic
         self.sent = 0
         self.error: str | None = None
-        """What ended it before its time."""
+        """The error that stopped it early."""
         self._acknowledged: deque[tuple[int, int]] = deque()
         self._is_stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name=topic, daemon=True)
@@ -45,7 +44,7 @@ class Writer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Have it send what it has, which needs a broker that runs, and wait until all of it is settled."""
+        """Flush and stop. The broker must be running."""
         self._is_stopping.set()
         self._thread.join(DELIVERY_TIMEOUT_S)
         assert not self._thread.is_alive(), f"{self.topic}: the producer does not end"
@@ -69,7 +68,7 @@ def value_of(number: int) -> bytes:
 
 
 class ConfluentWriter(Writer):
-    """librdkafka's producer, idempotent and with retries without end; each key in turn."""
+    """librdkafka's idempotent producer with unlimited retries, cycling through the keys."""
 
     settings: ClassVar[Mapping[str, Any]] = {
         "enable.idempotence": True,
@@ -109,7 +108,7 @@ class ConfluentWriter(Writer):
 
 
 class PlainWriter(ConfluentWriter):
-    """The same without idempotence and without a second try: what is not acknowledged may be there or not."""
+    """Without idempotence or retries: unacknowledged records may or may not be stored."""
 
     is_exactly_once = False
     settings: ClassVar[Mapping[str, Any]] = {"enable.idempotence": False, "retries": 0, "message.timeout.ms": 5_000}
@@ -147,7 +146,7 @@ class OurWriter(Writer):
 
 
 class Committer(Writer):
-    """Commits one offset after the other for a group, without its members; `committed` is the newest acknowledged."""
+    """Commits consecutive offsets for an empty group. `committed` is the last acknowledged one."""
 
     def __init__(self, address: str, topic: str, group: str) -> None:
         super().__init__(address, topic)
