@@ -32,6 +32,7 @@ CONNECT := .cache/interop/connect/.complete
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
 NODE_RDKAFKA := .cache/interop/node-rdkafka/node_modules/.package-lock.json
 KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
+SEAWEEDFS := .cache/seaweedfs/bin/weed
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 MINUTES ?= 10
@@ -39,7 +40,7 @@ SERVE ?=
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve build test test-compiled test-pure test-install clients interop suites fuzz lint docs bench groups gate crash soak lock clean
+.PHONY: help serve build test test-compiled test-pure test-install test-cluster clients interop suites fuzz lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -132,12 +133,18 @@ $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 		--require-hashes -r $< -d .cache/interop/kafka-python
 	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
 
-clients: $(KAFKA)/complete $(FRANZ) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+$(SEAWEEDFS):
+	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
+
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
 
 interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py
+
+test-cluster: $(INSTALLED) clients ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster
 
 suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites on Ottla and Apache Kafka; the results must match
 	@for broker in ottla kafka; do echo "ottla: suites on $$broker" && KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=$$broker \

@@ -69,6 +69,10 @@ class Server:
 
     def _create_engine(self, filesystem: FileSystem | None) -> Engine:
         """The engine factory: the only code here that knows where data is stored."""
+        if self.config.is_clustered:
+            from ottla.engines.cluster import ClusterEngine  # imports the optional dependencies
+
+            return ClusterEngine(self.config, self.clock, self.timers, self._offload, is_read_only=self._is_read_only)
         return LocalEngine(
             self.config, self.clock, self.timers, self._offload, filesystem=filesystem, is_read_only=self._is_read_only
         )

@@ -241,6 +241,11 @@ class BrokerConfig:
         return self.get("ottla.flush.policy") == "fsync"
 
     @property
+    def is_clustered(self) -> bool:
+        """True if the data is in PostgreSQL and an object store, and `log.dirs` is only a cache."""
+        return bool(self.text("ottla.cluster.database"))
+
+    @property
     def rack(self) -> str | None:
         return self.text("broker.rack")
 
@@ -345,6 +350,7 @@ class BrokerConfig:
             raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
         self.check_limits()
         self._check_authorizer()
+        self._check_cluster()
         self._check_topic_defaults()
         self._check_codec("offsets.topic.compression.codec")
         self._check_order("group.min.session.timeout.ms", "group.max.session.timeout.ms")
@@ -353,6 +359,30 @@ class BrokerConfig:
                 self._check_order(f"group.{kind}.min.{middle}.ms", f"group.{kind}.{middle}.ms")
                 self._check_order(f"group.{kind}.{middle}.ms", f"group.{kind}.max.{middle}.ms")
             self._check_heartbeat(kind)
+
+    def _check_cluster(self) -> None:
+        if self.is_clustered != bool(self.text("ottla.cluster.store")):
+            missing, present = ("store", "database") if self.is_clustered else ("database", "store")
+            raise ConfigError(f"ottla.cluster.{missing}: required together with ottla.cluster.{present}")
+        if not self.is_clustered:
+            return
+        if not self.flushes_before_ack:
+            raise ConfigError(
+                "ottla.flush.policy: with os, every broker crash would lose a cluster's records; remove it"
+            )
+        for listener in self.listeners:
+            if not listener.speaks_kafka:
+                raise ConfigError(
+                    f"listeners: {listener} cannot redirect its clients to a cluster's leaders; remove it"
+                )
+        if len(self.log_dirs) > 1:
+            self.warnings.append("log.dirs: a cluster broker uses only the first directory, as its cache")
+        from importlib.util import find_spec
+
+        if not all(map(find_spec, ("asyncpg", "obstore"))):
+            raise ConfigError(
+                'ottla.cluster.database: needs asyncpg and obstore; install with pip install ".[cluster]"'
+            )
 
     def _check_authorizer(self) -> None:
         authorizer = self.text("authorizer.class.name")

@@ -9,13 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.acls import Operation, Resource
-from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import (
     InvalidRequest,
-    KafkaError,
     TopicAuthorizationFailed,
     UnsupportedVersion,
 )
@@ -56,6 +54,7 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
     if request.replica_id == CONSUMER_REPLICA_ID:
         isolation = IsolationLevel.READ_COMMITTED if request.isolation_level else IsolationLevel.READ_UNCOMMITTED
     topics: dict[str, dict[int, ListOffsetsPartitionResponse]] = {}
+    pending = PendingRows()
     count = 0
     for topic in request.topics:
         rows = topics.setdefault(topic.name, {})
@@ -65,10 +64,11 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
             elif requested.partition_index in rows:
                 rows[requested.partition_index] = _refused(requested, InvalidRequest.code)
             else:
-                rows[requested.partition_index] = _row(context, topic.name, requested, isolation)
+                rows[requested.partition_index] = _row(context, pending, topic.name, requested, isolation)
             count += 1
             if count % ITEMS_PER_STEP == 0:
                 yield
+    yield from pending.wait(context.broker, request.timeout_ms)
     return ListOffsetsResponse(
         topics=[
             ListOffsetsTopicResponse(name=name, partitions=list(rows.values())) for name, rows in topics.items() if rows
@@ -77,26 +77,29 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
 
 
 def _row(
-    context: RequestContext, topic: str, requested: ListOffsetsPartition, isolation: IsolationLevel | None
+    context: RequestContext,
+    pending: PendingRows,
+    topic: str,
+    requested: ListOffsetsPartition,
+    isolation: IsolationLevel | None,
 ) -> ListOffsetsPartitionResponse:
     if requested.timestamp < 0 and context.api_version < SPECIAL_FROM_VERSION.get(requested.timestamp, NEVER):
         return _refused(requested, UnsupportedVersion.code)
-    broker: Broker = context.broker
-    try:
-        found = broker.offset_for_timestamp(
+    row = ListOffsetsPartitionResponse(partition_index=requested.partition_index)
+
+    def attempt() -> None:
+        found = context.broker.offset_for_timestamp(
             topic,
             requested.partition_index,
             requested.timestamp,
             isolation,
             current_leader_epoch=requested.current_leader_epoch,
         )
-    except KafkaError as error:
-        return _refused(requested, error_code(error))
-    row = ListOffsetsPartitionResponse(
-        partition_index=requested.partition_index, timestamp=found.timestamp_ms, offset=found.offset
-    )
-    if context.api_version >= LEADER_EPOCH_FROM_VERSION:
-        row.leader_epoch = found.leader_epoch
+        row.timestamp, row.offset = found.timestamp_ms, found.offset
+        if context.api_version >= LEADER_EPOCH_FROM_VERSION:
+            row.leader_epoch = found.leader_epoch
+
+    pending.fill(row, attempt)
     return row
 
 

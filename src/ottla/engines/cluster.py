@@ -1,0 +1,98 @@
+"""The engine of a cluster broker: joins the control plane and the data plane over PostgreSQL and an object store."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from typing import TYPE_CHECKING
+
+from ottla.broker.metadata.image import ListenerImage
+from ottla.clock import Clock, Timers
+from ottla.cluster.control.plane import ControlPlane
+from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.data.log import ClusterLog, ClusterStateStore
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.schema import IMPORTING
+from ottla.cluster.services import Services, open_services
+from ottla.config.broker_config import BrokerConfig
+from ottla.engine import Offload
+from ottla.engines.base import EngineParts, StartError
+from ottla.records.compression import Codec
+
+if TYPE_CHECKING:
+    from ottla.broker.adapters.jafka_topics import ByteLogs
+
+
+class ClusterEngine:
+    """The `Engine` for `ottla.cluster.database`. The first of `log.dirs` is its cache."""
+
+    # Set by `open`.
+    services: Services
+    log: ClusterLog
+    control: ControlPlane
+
+    def __init__(
+        self, config: BrokerConfig, clock: Clock, timers: Timers, offload: Offload, *, is_read_only: bool
+    ) -> None:
+        self._config = config
+        self._clock = clock
+        self._timers = timers
+        self._offload = offload
+        self._is_read_only = is_read_only
+        self._cleanup = AsyncExitStack()
+
+    async def open(self) -> EngineParts:
+        config = self._config
+        if self._is_read_only:
+            raise StartError("a cluster broker cannot be read-only; use ACLs, or serve an export")
+        cache = CacheDirectory(config.log_dirs[0], self._offload)
+        with _as_start_error():
+            cache.check()
+            self.services = services = await open_services(
+                config.text("ottla.cluster.database") or "",
+                config.text("ottla.cluster.store") or "",
+                cluster_id=config.text("ottla.cluster.id"),
+            )
+            self._cleanup.callback(services.database.close)
+            if services.state == IMPORTING:
+                raise StartError(f"the import into {services.database.name} is incomplete; run it again to finish it")
+            cache.open()
+            self._cleanup.callback(cache.close)
+            self.log = ClusterLog(config, self._clock, self._offload, services, cache)
+            self._cleanup.push_async_callback(self.log.close)
+            self.control = ControlPlane(config, self._clock, self._timers, self._offload, services, self.log)
+            self._cleanup.push_async_callback(self.control.close)
+            await self.control.open()
+        offsets_codec = Codec.of(config.integer("offsets.topic.compression.codec"))
+        return EngineParts(
+            log=self.log,
+            directories=self.log,
+            state=ClusterStateStore(self.log, self._clock, offsets_codec),
+            metadata=self.control.metadata,
+            membership=self.control.membership,
+        )
+
+    def advertise(self, listener_name: str, host: str, port: int) -> None:
+        self.control.advertise(listener_name, host, port)
+
+    async def activate(self, listeners: Sequence[ListenerImage]) -> None:
+        with _as_start_error():
+            await self.control.activate(listeners)
+
+    def start_background_tasks(self) -> None:
+        self.control.metadata.settings.watch(self.log.apply_settings)
+        self.log.start_maintenance()
+
+    def jafka_logs(self) -> ByteLogs:
+        raise StartError("a cluster cannot serve Jafka's protocol")
+
+    async def close(self) -> None:
+        await self._cleanup.aclose()
+
+
+@contextmanager
+def _as_start_error() -> Iterator[None]:
+    try:
+        yield
+    except ClusterError as error:
+        raise StartError(str(error)) from error
