@@ -35,6 +35,7 @@ from ottla.storage.fs.files import FileSystem
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
 if TYPE_CHECKING:
+    from ottla.cluster.control.plane import ControlPlane
     from ottla.dialects.secure import SecureListeners
 
 DRAIN_SECONDS: Final = 2.0
@@ -61,6 +62,9 @@ class Server:
         """Where interceptors of Kafka requests attach."""
         self.listeners: list[Listener] = []
         self.secure_listeners: SecureListeners | None = None
+        self.control: ControlPlane | None = None
+        """Set once a cluster broker has opened its engine."""
+        self._peer_listener: Listener | None = None
         loop = asyncio.get_running_loop()
         self.timers = LoopTimers(loop, self.clock)
         self._offload = LoopOffload(loop)
@@ -72,7 +76,7 @@ class Server:
         if self.config.is_clustered:
             from ottla.engines.cluster import ClusterEngine  # imports the optional dependencies
 
-            return ClusterEngine(self.config, self.clock, self.timers, self._offload, is_read_only=self._is_read_only)
+            return ClusterEngine(self.config, self.clock, self._offload, is_read_only=self._is_read_only)
         return LocalEngine(
             self.config, self.clock, self.timers, self._offload, filesystem=filesystem, is_read_only=self._is_read_only
         )
@@ -91,7 +95,7 @@ class Server:
 
     def readiness_problems(self) -> list[str]:
         """Return why the started broker cannot serve its clients; an empty list if it can."""
-        return readiness_problems(self.broker)
+        return (self.control.problems() if self.control else []) or readiness_problems(self.broker)
 
     # -- start ----------------------------------------------------------------------------------------------------
 
@@ -122,11 +126,17 @@ class Server:
             raise _cannot_listen(listener.host, listener.port, error) from error
 
     async def _open(self) -> None:
-        self._broker = self._new_broker(await self._engine.open())
+        parts = await self._engine.open()
+        self.control = parts.control
+        self._broker = self._new_broker(parts)
         await self._bind(self._broker)
+        if self.control is not None:
+            await self._listen_for_peers(self.control)
         await self._engine.activate(self._advertise())
         self._broker.load_topics()
         self._broker.load_coordinators()
+        if self.control is not None:
+            self.control.leadership.start(self._broker)
         if not self._is_read_only:
             await self._prepare_credentials(self._broker)
         self._engine.start_background_tasks()
@@ -148,11 +158,29 @@ class Server:
             state=parts.state,
             metadata=parts.metadata,
             membership=parts.membership,
-            create_peers=lambda broker: LocalPeers(broker, self._offload.call_soon),
+            create_peers=self._create_local_peers if parts.control is None else parts.control.create_peers,
+            leadership=None if parts.control is None else parts.control.leadership,
             timers=self.timers,
             clock=self.clock,
             is_read_only=self._is_read_only,
         )
+
+    def _create_local_peers(self, broker: Broker) -> LocalPeers:
+        return LocalPeers(broker, self._offload.call_soon)
+
+    async def _listen_for_peers(self, control: ControlPlane) -> None:
+        from ottla.dialects.peer_listener import create_peer_listener, peer_hosts
+
+        bound, advertised = peer_hosts(self.config, self.listeners)
+        port = self.config.integer("ottla.cluster.peer.port")
+        listener = create_peer_listener(self.broker, control.network.secrets.key_pair, control.network, self._offload)
+        self._peer_listener = listener
+        try:
+            await listener.bind(bound, port)
+            await listener.start()
+        except OSError as error:
+            raise StartError(f"cannot listen at {bound}:{port} (ottla.cluster.peer.port): {error.strerror}") from error
+        control.advertise_peer(advertised or local_host_name(), listener.port)
 
     async def _bind(self, broker: Broker) -> None:
         idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)
@@ -200,9 +228,12 @@ class Server:
 
     async def stop(self, drain_seconds: float = DRAIN_SECONDS) -> None:
         """Complete pending requests for at most `drain_seconds`, then flush and close the storage."""
-        for listener in self.listeners:
+        if self.control is not None:
+            await self.control.hand_over()
+        listeners = self.listeners if self._peer_listener is None else [*self.listeners, self._peer_listener]
+        for listener in listeners:
             listener.stop_accepting()
-        await asyncio.gather(*(listener.drain(drain_seconds) for listener in self.listeners))
+        await asyncio.gather(*(listener.drain(drain_seconds) for listener in listeners))
         if self._broker is not None:
             self._broker.close_coordinators()
         await self._engine.close()

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from ottla.broker.admin.administration import Administration
     from ottla.broker.admin.telemetry import Telemetry
     from ottla.broker.groups.coordinator import GroupCoordinator
+    from ottla.broker.leadership import Leadership
     from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
     from ottla.broker.runtime.shards import ShardServices, ShardSet
     from ottla.broker.transactions.coordinator import TransactionCoordinator
@@ -85,7 +86,13 @@ class Topic:
         self.partitions: list[Partition] = []
 
     def partition(self, number: int) -> Partition:
-        """Return a partition. Raises `UnknownTopicOrPartition`."""
+        """Return a partition that this broker serves. Raises as `any_partition` and `Partition.check_leader`."""
+        partition = self.any_partition(number)
+        partition.check_leader()
+        return partition
+
+    def any_partition(self, number: int) -> Partition:
+        """Return a partition, whichever broker leads it. Raises `UnknownTopicOrPartition`."""
         if 0 <= number < len(self.partitions):
             return self.partitions[number]
         raise UnknownTopicOrPartition
@@ -105,6 +112,7 @@ class Broker:
         timers: Timers,
         clock: Clock,
         create_peers: Callable[[Broker], Peers],
+        leadership: Leadership | None = None,
         is_read_only: bool = False,
     ) -> None:
         """With `is_read_only`, every change to stored data is rejected with `PolicyViolation`."""
@@ -112,6 +120,9 @@ class Broker:
         metadata.is_read_only = is_read_only
         self._is_read_only = is_read_only
         self.membership = membership
+        self.leadership = leadership
+        """None on a single broker."""
+        self._lease = None if leadership is None else leadership.lease
         self.clock = clock
         self.timers = timers
         self.time_slices = TimeSlices(timers, clock)
@@ -191,7 +202,9 @@ class Broker:
     def _shard_services(self) -> ShardServices:
         from ottla.broker.runtime.shards import ShardServices
 
-        return ShardServices(self._state, self.timers, self.clock, self.time_slices, self._prepare_shard_append)
+        return ShardServices(
+            self._state, self.timers, self.clock, self.time_slices, self._prepare_shard_append, self._lease
+        )
 
     @property
     def administration(self) -> Administration:
@@ -230,6 +243,11 @@ class Broker:
     @property
     def node_id(self) -> int:
         return self.membership.node_id
+
+    @property
+    def controller_id(self) -> int:
+        """The broker to which clients send admin requests. Any would do, but all brokers should name the same."""
+        return self.node_id if self.leadership is None else self.metadata.quorum.leader_id
 
     @property
     def features(self) -> Mapping[str, int]:
@@ -279,11 +297,16 @@ class Broker:
         return None if topic is None else topic.name
 
     def partition(self, topic: str, number: int) -> Partition:
-        """Return a partition by name. Raises `UnknownTopicOrPartition`."""
+        """Return a partition that this broker serves. Raises `UnknownTopicOrPartition`, `NotLeaderOrFollower`."""
         found = self._topics.get(topic)
         if found is None:
             raise UnknownTopicOrPartition
         return found.partition(number)
+
+    def partitions_of(self, topic: str) -> list[Partition]:
+        """Return a topic's partitions, whichever brokers lead them; none if it does not exist."""
+        found = self._topics.get(topic)
+        return [] if found is None else found.partitions
 
     def load_topics(self) -> None:
         """Create the partitions of every topic in the metadata. Logs are opened on first use."""
@@ -328,7 +351,9 @@ class Broker:
         for partition in image.partitions[len(topic.partitions) :]:
             topic_partition = TopicPartition(image.name, partition.partition)
             log = self._log.for_format(config)
-            topic.partitions.append(Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch))
+            added = Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch)
+            added.lease, added.is_led = self._lease, self._lease is None
+            topic.partitions.append(added)
             try:
                 self._log.create(topic_partition, image.topic_id, config)
             except KafkaStorageError:
@@ -340,11 +365,17 @@ class Broker:
             return
         del self._topics[topic.name]
         for partition in topic.partitions:
+            if self.leadership is not None:
+                self.leadership.forget(partition)
             try:
                 self._log.delete(partition.topic_partition)
             except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
                 _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
         self._fetch_reader.notify(topic.partitions)
+
+    def on_leadership_lost(self, partition: Partition) -> None:
+        """End the waits for a partition that this broker no longer serves."""
+        self._fetch_reader.notify([partition])
 
     def _on_advance(self, changed: TopicPartition) -> None:
         topic = self._topics.get(changed.topic)
@@ -372,17 +403,28 @@ class Broker:
             return self.groups.shards
         return self.transactions.shards
 
+    def find_shards(self, topic: str) -> ShardSet[Any] | None:
+        """Like `shards_of`, but return None for other topics and once the coordinators are closed."""
+        return self.shards_of(topic) if topic in COORDINATOR_TOPICS and not self._is_closed else None
+
     def create_coordinator_topic(self, name: str) -> Steps[Ticket | None]:
         """Create one of `COORDINATOR_TOPICS` and return the ticket of its creation, or None if it exists."""
         if name in self._topics:
             return None
-        return (yield from self.metadata.create_internal_topic(name)).ticket
+        committed = yield from self.metadata.create_internal_topic(name)
+        if self.leadership is not None:  # saves the first client a retry
+            yield from self.leadership.wait_until_settled(self.partitions_of(name), self.leadership.deadline())
+        return committed.ticket
 
     def load_coordinators(self) -> None:
-        """Load the shards of every coordinator topic that exists and is not loaded yet."""
+        """Load the shards of every coordinator topic that is not loaded yet. In a cluster, `Leadership` loads them."""
         for name in COORDINATOR_TOPICS:
             topic = self._topics.get(name)
-            if topic is not None and not self._is_closed:
+            if topic is None or self._is_closed:
+                continue
+            if self.leadership is not None:
+                self.shards_of(name).open(len(topic.partitions))
+            else:
                 self.shards_of(name).load_all([partition.leader_epoch for partition in topic.partitions])
 
     def _notify_coordinators(self, deleted: Sequence[str]) -> None:
@@ -469,6 +511,8 @@ class Broker:
             ticket.on_done(lambda: done(ticket.error))
 
     def _prepare_shard_append(self, shard: Shard) -> None:
+        if self.leadership is not None:  # a shard's timers keep appending while the lease is expired; the commit fences
+            return
         partition = self.partition(shard.topic, shard.partition)
         if not partition.is_epoch_written and not self._is_read_only:
             self._prepare_first_append(partition)
@@ -540,4 +584,4 @@ class Broker:
                 raise UnknownTopicOrPartition
             if entry.topic_id not in (ZERO_TOPIC_ID, topic.topic_id):
                 raise InconsistentTopicId
-        return topic.partition(entry.partition)
+        return topic.any_partition(entry.partition)

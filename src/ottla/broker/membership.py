@@ -1,18 +1,16 @@
-"""Membership of a single broker, which leads every partition and coordinates every group.
-
-Advertised addresses are set after the listeners are bound, because port 0 is resolved only then.
-"""
+"""Where brokers and partition leaders are, for a single broker and for a cluster."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ottla.broker.metadata.image import NO_LEADER, MetadataView
 from ottla.engine import BrokerEndpoint
 from ottla.model import TopicPartition
 
 
 class LocalMembership:
-    """The `engine.Membership` of a standalone broker."""
+    """The `engine.Membership` of a single broker. Addresses are set after binding, which resolves port 0."""
 
     __slots__ = ("_endpoints", "_node_id", "_rack")
 
@@ -35,3 +33,29 @@ class LocalMembership:
     def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]:
         endpoint = self._endpoints.get(listener_name)
         return () if endpoint is None else (endpoint,)
+
+
+class ClusterMembership:
+    """The `engine.Membership` of a cluster broker, read from the metadata."""
+
+    __slots__ = ("_view",)
+
+    def __init__(self, view: MetadataView) -> None:
+        self._view = view
+
+    @property
+    def node_id(self) -> int:
+        return self._view.node_id
+
+    def leader_for(self, partition: TopicPartition) -> int:
+        topic = self._view.topic(partition.topic)
+        found = None if topic is None else topic.find_partition(partition.partition)
+        return NO_LEADER if found is None else found.leader
+
+    def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]:
+        return sorted(
+            BrokerEndpoint(broker.node_id, listener.host, listener.port, broker.rack)
+            for broker in self._view.brokers()
+            for listener in broker.listeners
+            if listener.name == listener_name and not broker.is_fenced
+        )

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.broker.runtime.lease import Lease
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
     AbortedTransaction,
@@ -21,7 +22,14 @@ from ottla.engine import (
     Ticket,
     TimestampOffset,
 )
-from ottla.errors import FencedLeaderEpoch, KafkaError, OffsetOutOfRange, PolicyViolation, UnknownLeaderEpoch
+from ottla.errors import (
+    FencedLeaderEpoch,
+    KafkaError,
+    NotLeaderOrFollower,
+    OffsetOutOfRange,
+    PolicyViolation,
+    UnknownLeaderEpoch,
+)
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP,
@@ -110,9 +118,21 @@ def unknown_read(error: KafkaError) -> PartitionRead:
 
 
 class Partition:
-    """One partition that this broker leads."""
+    """One partition. A single broker leads all of them; in a cluster, `Leadership` maintains which are led."""
 
-    __slots__ = ("_log", "config", "is_epoch_written", "leader_epoch", "rules", "topic_id", "topic_partition")
+    __slots__ = (
+        "_log",
+        "config",
+        "is_epoch_written",
+        "is_led",
+        "leader_epoch",
+        "leader_id",
+        "lease",
+        "load_error",
+        "rules",
+        "topic_id",
+        "topic_partition",
+    )
 
     def __init__(
         self, topic_partition: TopicPartition, topic_id: TopicId, log: RecordLog, config: LogConfig, leader_epoch: int
@@ -122,6 +142,11 @@ class Partition:
         self.leader_epoch = leader_epoch
         self.is_epoch_written = False
         """False until the epoch is in the metadata log; startup increments it in memory only."""
+        self.is_led = True
+        self.leader_id = NO_LEADER
+        """Where clients are redirected while the partition is not led."""
+        self.lease: Lease | None = None
+        self.load_error: KafkaError | None = None
         self._log = log
         self.config = config
         self.rules = ProduceRules.from_config(config)
@@ -131,6 +156,12 @@ class Partition:
         self.config = config
         self.rules = ProduceRules.from_config(config)
         self._log.configure(self.topic_partition, config)
+
+    def check_leader(self) -> None:
+        """Raise `NotLeaderOrFollower` unless this broker may serve the partition now, or why it failed to load."""
+        lease = self.lease
+        if lease is not None and not (self.is_led and lease.is_valid()):
+            raise NotLeaderOrFollower() if self.load_error is None else self.load_error.with_traceback(None)
 
     def check_leader_epoch(self, current_leader_epoch: int) -> None:
         """Raise `FencedLeaderEpoch` or `UnknownLeaderEpoch` if the client's epoch differs (KIP-320)."""

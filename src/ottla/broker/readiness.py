@@ -12,6 +12,8 @@ def readiness_problems(broker: Broker) -> list[str]:
     live = {endpoint.node_id for endpoint in broker.membership.brokers(broker.config.listeners[0].name)}
     factors = {name: broker.config.integer(name) for name in REPLICATION_FACTORS}
     problems = replication_problems(factors, len(live), set(view.topic_names()))
+    if view.is_clustered:  # any live broker takes over a partition without a leader
+        return problems
     leaderless = [
         (topic.name, partition)
         for topic in view.topics()

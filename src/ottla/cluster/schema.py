@@ -41,7 +41,8 @@ create table lease (
     beat bigint not null default 0,
     seq bigint not null default 0,  -- the number of its last data commit
     object_floor bigint not null default 0,  -- its lowest object number that may still be committed
-    peer_verifier bytea
+    timeout_ms integer not null default 10000,  -- how long `beat` may stand still before a peer fences it
+    peer text  -- the address, certificate and SCRAM verifier for calls between brokers, as JSON
 ) with (fillfactor = 10);
 
 create table partition (

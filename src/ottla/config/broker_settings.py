@@ -820,6 +820,8 @@ OTTLA_SETTINGS: Final[Mapping[str, Setting]] = table(
         Setting("ottla.cluster.database", PASSWORD, None, None, HIGH, READ_ONLY),
         Setting("ottla.cluster.delete.delay.ms", LONG, 900_000, at_least(0), MEDIUM, READ_ONLY),
         Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY),
+        Setting("ottla.cluster.lease.ms", INT, 10_000, at_least(500), MEDIUM, READ_ONLY),
+        Setting("ottla.cluster.peer.port", INT, 0, between(0, 65_535), MEDIUM, READ_ONLY),
         Setting("ottla.cluster.store", STRING, None, None, HIGH, READ_ONLY),
         Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY),
         Setting("ottla.jaas.file", STRING, None, None, LOW, READ_ONLY),

@@ -94,7 +94,8 @@ BROKER: Final[Mapping[str, str]] = {
     "super.users": "Principals that bypass ACLs, separated by semicolons: `User:admin;User:ops`.",
     "auto.create.topics.enable": "Whether a Metadata request creates a missing topic, if the client allows it.",
     "auto.leader.rebalance.enable": (
-        "Whether partitions go back to their preferred leaders automatically. " + ONE_REPLICA
+        "Whether this broker takes its share of the partitions when it joins a cluster. Partitions return to their "
+        "preferred leader in any case."
     ),
     "background.threads": "Threads for housekeeping. " + ONE_LOOP,
     "broker.heartbeat.interval.ms": (
@@ -684,6 +685,14 @@ BROKER: Final[Mapping[str, str]] = {
     "ottla.cluster.delete.delay.ms": (
         "How long unreferenced objects stay in a cluster's store. Set it on all brokers to at least the age of the "
         "oldest database backup that you may restore."
+    ),
+    "ottla.cluster.lease.ms": (
+        "Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
+        "partitions."
+    ),
+    "ottla.cluster.peer.port": (
+        "The port on which the brokers of a cluster call this one; 0 selects a free port. The host is that of "
+        "`inter.broker.listener.name`, or of the first listener."
     ),
     "ottla.cluster.store": (
         "The cluster's object store: `s3://BUCKET/PREFIX`, configured by the AWS variables or `?endpoint=&region=`, or "

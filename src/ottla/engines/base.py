@@ -11,6 +11,7 @@ from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
+    from ottla.cluster.control.plane import ControlPlane
 
 
 class StartError(Exception):
@@ -25,6 +26,8 @@ class EngineParts(NamedTuple):
     state: CoordinatorStore
     metadata: MetadataController
     membership: Membership
+    control: ControlPlane | None = None
+    """Set for a cluster broker."""
 
 
 class Engine(Protocol):

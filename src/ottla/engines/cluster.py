@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from ottla.broker.metadata.image import ListenerImage
-from ottla.clock import Clock, Timers
+from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
@@ -31,12 +31,9 @@ class ClusterEngine:
     log: ClusterLog
     control: ControlPlane
 
-    def __init__(
-        self, config: BrokerConfig, clock: Clock, timers: Timers, offload: Offload, *, is_read_only: bool
-    ) -> None:
+    def __init__(self, config: BrokerConfig, clock: Clock, offload: Offload, *, is_read_only: bool) -> None:
         self._config = config
         self._clock = clock
-        self._timers = timers
         self._offload = offload
         self._is_read_only = is_read_only
         self._cleanup = AsyncExitStack()
@@ -60,7 +57,7 @@ class ClusterEngine:
             self._cleanup.callback(cache.close)
             self.log = ClusterLog(config, self._clock, self._offload, services, cache)
             self._cleanup.push_async_callback(self.log.close)
-            self.control = ControlPlane(config, self._clock, self._timers, self._offload, services, self.log)
+            self.control = ControlPlane(config, self._offload, services, self.log)
             self._cleanup.push_async_callback(self.control.close)
             await self.control.open()
         offsets_codec = Codec.of(config.integer("offsets.topic.compression.codec"))
@@ -70,10 +67,11 @@ class ClusterEngine:
             state=ClusterStateStore(self.log, self._clock, offsets_codec),
             metadata=self.control.metadata,
             membership=self.control.membership,
+            control=self.control,
         )
 
     def advertise(self, listener_name: str, host: str, port: int) -> None:
-        self.control.advertise(listener_name, host, port)
+        """Do nothing: all brokers take the addresses from the registration that `activate` writes."""
 
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         with _as_start_error():

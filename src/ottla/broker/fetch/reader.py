@@ -221,6 +221,7 @@ class FetchReader:
         if denial is not None:
             return unknown_read(denial)
         try:
+            partition.check_leader()
             partition.check_leader_epoch(entry.current_leader_epoch)
             if plan.is_follower:
                 raise _follower_error(entry.current_leader_epoch)
@@ -239,7 +240,8 @@ class FetchReader:
             return partition.read(entry.fetch_offset, max_bytes, plan.isolation, at_least_one_batch=at_least_one_batch)
         except KafkaError as error:
             read = PartitionRead(NO_OFFSETS, error.with_traceback(None))
-            read.leader_id, read.leader_epoch = self._node_id, partition.leader_epoch
+            read.leader_id = self._node_id if partition.is_led else partition.leader_id
+            read.leader_epoch = partition.leader_epoch
             return read
 
     # -- changes --------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from ottla.broker.metadata.create_topics import MAX_PARTITIONS_PER_REQUEST
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
+from ottla.broker.metadata.leaders import target_replicas
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.placement import Candidates, check_assignment, new_partition, place_replicas
 from ottla.broker.metadata.records import MetadataRecord
@@ -82,16 +83,16 @@ def _grow(view: MetadataView, request: GrownTopic, candidates: Candidates, direc
     if request.count == first:
         raise InvalidPartitions(f"Topic already has {first} partition(s).")
     return [
-        partition_record(topic.topic_id, new_partition(first + number, brokers, directory_id))
+        partition_record(topic.topic_id, new_partition(first + number, brokers, directory_id, candidates.eligible))
         for number, brokers in enumerate(_assignments(topic, request, candidates))
     ]
 
 
 def _assignments(topic: TopicImage, request: GrownTopic, candidates: Candidates) -> Sequence[Sequence[int]]:
     added = request.count - len(topic.partitions)
-    replication_factor = len(topic.partitions[0].replicas)
+    replication_factor = len(target_replicas(topic.partitions[0]))
     if request.assignments is None:
-        return [place_replicas(min(replication_factor, len(candidates.live)), candidates)] * added
+        return place_replicas(added, min(replication_factor, len(candidates.usable)), candidates)
     if len(request.assignments) != added:
         raise InvalidReplicaAssignment(
             f"Attempted to add {added} additional partition(s), but only {len(request.assignments)} assignment(s) were "

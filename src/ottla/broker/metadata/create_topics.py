@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS
-from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.image import MetadataView, PartitionImage, TopicImage
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.placement import Candidates, check_assignment, new_partition, place_replicas
 from ottla.broker.metadata.records import ClearElrRecord, ConfigRecord, MetadataRecord, TopicRecord
@@ -91,6 +91,7 @@ def decide_create_topics(
     counts = Counter(topic.name for topic in topics)
     results: dict[str, CreatedTopic | KafkaError] = {}
     records: list[MetadataRecord] = []
+    candidates = Candidates.of(view, is_closed=placement.is_closed)
     for topic in topics:
         if topic.name in results:
             continue
@@ -98,12 +99,16 @@ def decide_create_topics(
             if counts[topic.name] > 1:
                 raise _duplicate_error(topic.name)
             _check_name(view, topic.name, companions)
-            created, topic_records = _create_topic(view, topic, placement, check_configs, new_topic_id())
+            topic_id = new_topic_id()
+            configs = _new_configs(topic, check_configs)
+            partitions = _new_partitions(topic, placement, candidates)
         except KafkaError as error:
             results[topic.name] = error
         else:
-            results[topic.name] = created
-            records += topic_records
+            results[topic.name] = CreatedTopic(
+                topic.name, topic_id, len(partitions), len(partitions[0].replicas), configs
+            )
+            records += _topic_records(view, TopicImage(topic.name, topic_id, partitions, configs))
     return Decision(records, results)
 
 
@@ -154,24 +159,19 @@ def _check_name(view: MetadataView, name: str, companions: Container[str] = ()) 
         raise TopicAlreadyExists(f"Topic '{name}' already exists.")
 
 
-def _create_topic(
-    view: MetadataView,
-    topic: NewTopic,
-    placement: TopicPlacement,
-    check_configs: Callable[[Mapping[str, str]], None],
-    topic_id: TopicId,
-) -> tuple[CreatedTopic, list[MetadataRecord]]:
-    configs = _new_configs(topic, check_configs)
-    assignments = _assignments(view, topic, placement)
-    records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic_id)]
-    records += config_records(ResourceType.TOPIC, topic.name, configs)
-    if "min.insync.replicas" in configs and view.features.get(ELIGIBLE_LEADER_REPLICAS, 0) > 0:
+def _topic_records(view: MetadataView, topic: TopicImage) -> list[MetadataRecord]:
+    records: list[MetadataRecord] = [TopicRecord(name=topic.name, topic_id=topic.topic_id)]
+    records += config_records(ResourceType.TOPIC, topic.name, topic.configs)
+    if "min.insync.replicas" in topic.configs and view.features.get(ELIGIBLE_LEADER_REPLICAS, 0) > 0:
         records.append(ClearElrRecord(topic_name=topic.name))
-    records += [
-        partition_record(topic_id, new_partition(number, brokers, placement.directory_id))
-        for number, brokers in enumerate(assignments)
+    return records + [partition_record(topic.topic_id, partition) for partition in topic.partitions]
+
+
+def _new_partitions(topic: NewTopic, placement: TopicPlacement, candidates: Candidates) -> list[PartitionImage]:
+    return [
+        new_partition(number, brokers, placement.directory_id, candidates.eligible)
+        for number, brokers in enumerate(_assignments(topic, placement, candidates))
     ]
-    return CreatedTopic(topic.name, topic_id, len(assignments), len(assignments[0]), configs), records
 
 
 def _new_configs(topic: NewTopic, check_configs: Callable[[Mapping[str, str]], None]) -> dict[str, str]:
@@ -184,8 +184,7 @@ def _new_configs(topic: NewTopic, check_configs: Callable[[Mapping[str, str]], N
     return configs
 
 
-def _assignments(view: MetadataView, topic: NewTopic, placement: TopicPlacement) -> list[Sequence[int]]:
-    candidates = Candidates.of(view, is_closed=placement.is_closed)
+def _assignments(topic: NewTopic, placement: TopicPlacement, candidates: Candidates) -> list[Sequence[int]]:
     if topic.assignments:
         return _manual_assignments(topic, candidates)
     if topic.replication_factor != USE_DEFAULT and topic.replication_factor < 1:
@@ -193,10 +192,8 @@ def _assignments(view: MetadataView, topic: NewTopic, placement: TopicPlacement)
     if topic.num_partitions != USE_DEFAULT and topic.num_partitions < 1:
         raise InvalidPartitions("The number of partitions must be at least 1, or -1 for the broker's default.")
     uses_default_factor = topic.replication_factor == USE_DEFAULT
-    uses_default_count = topic.num_partitions == USE_DEFAULT
     replication_factor = placement.replication_factor if uses_default_factor else topic.replication_factor
-    replicas = place_replicas(replication_factor, candidates)
-    return [replicas] * (placement.num_partitions if uses_default_count else topic.num_partitions)
+    return place_replicas(partitions_of(topic, placement), replication_factor, candidates)
 
 
 def _manual_assignments(topic: NewTopic, candidates: Candidates) -> list[Sequence[int]]:

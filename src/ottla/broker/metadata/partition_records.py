@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ottla.broker.metadata.image import NO_LEADER, PartitionImage
+from ottla.broker.metadata.quorum import NO_DIRECTORY
 from ottla.broker.metadata.records import PartitionChangeRecord, PartitionRecord
 from ottla.model import TopicId
 
@@ -42,6 +43,25 @@ def changed_partition(partition: PartitionImage, record: PartitionChangeRecord) 
         eligible_leader_replicas=kept(record.eligible_leader_replicas, partition.eligible_leader_replicas),
         last_known_elr=kept(record.last_known_elr, partition.last_known_elr),
         leader_recovery_state=record.leader_recovery_state if has_new_state else partition.leader_recovery_state,
+    )
+
+
+def change_record(topic_id: TopicId, before: PartitionImage, after: PartitionImage) -> PartitionChangeRecord:
+    """Return the record that changes a cluster partition's leader and replicas, which have no log directories."""
+
+    def changed(old: tuple[int, ...], new: tuple[int, ...]) -> list[int] | None:
+        return None if old == new else list(new)
+
+    replicas = changed(before.replicas, after.replicas)
+    return PartitionChangeRecord(
+        partition_id=before.partition,
+        topic_id=topic_id,
+        leader=NO_LEADER_CHANGE if after.leader_epoch == before.leader_epoch else after.leader,
+        isr=changed(before.isr, after.isr),
+        replicas=replicas,
+        directories=[NO_DIRECTORY] * len(replicas) if replicas and before.directories else None,
+        adding_replicas=changed(before.adding_replicas, after.adding_replicas),
+        removing_replicas=changed(before.removing_replicas, after.removing_replicas),
     )
 
 

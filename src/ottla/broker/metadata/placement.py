@@ -2,24 +2,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple, Self
 
 from ottla.broker.metadata.image import MetadataView, PartitionImage
 from ottla.errors import InvalidReplicaAssignment, InvalidReplicationFactor
 
 
-class Candidates(NamedTuple):
-    """The `live` brokers, and those that are `closed` to new replicas because their log directories are cordoned."""
+def live_brokers(view: MetadataView) -> frozenset[int]:
+    """Return the ids of the unfenced brokers."""
+    return frozenset(one.node_id for one in view.brokers() if not one.is_fenced)
 
-    live: frozenset[int]
+
+def eligible_brokers(view: MetadataView) -> frozenset[int]:
+    """Return the ids of the brokers that may become leaders: those that are live and not stopping."""
+    return frozenset(one.node_id for one in view.brokers() if not one.is_fenced and not one.in_controlled_shutdown)
+
+
+def next_leader(partition: PartitionImage, eligible: Container[int]) -> int:
+    """Return the partition's leader once a planned move, if any, is complete."""
+    preferred = next(one for one in partition.replicas if one not in partition.removing_replicas)
+    return preferred if preferred in eligible else partition.leader
+
+
+def leader_counts(partitions: Iterable[PartitionImage], eligible: Container[int]) -> Counter[int]:
+    """Count partitions by their `next_leader`."""
+    return Counter(next_leader(partition, eligible) for partition in partitions)
+
+
+class Candidates(NamedTuple):
+    """The brokers that one decision can choose from."""
+
+    usable: frozenset[int]
+    """May be listed as replicas. In a cluster these include fenced brokers, as in Kafka."""
+    eligible: frozenset[int]
     closed: frozenset[int]
+    """Take no new replicas, because their log directories are cordoned."""
+    load: Counter[int] | None
+    """The partitions led by each broker of a cluster, including those placed by this decision."""
 
     @classmethod
     def of(cls, view: MetadataView, *, is_closed: bool) -> Self:
         """Return the cluster's candidates. `is_closed` refers to this broker; it is unknown for others."""
-        live = frozenset(broker.node_id for broker in view.brokers() if not broker.is_fenced)
-        return cls(live, frozenset({view.node_id} if is_closed else ()))
+        closed = frozenset({view.node_id} if is_closed else ())
+        if not view.is_clustered:
+            return cls(live_brokers(view), live_brokers(view), closed, None)
+        eligible = eligible_brokers(view)
+        load = leader_counts((one for topic in view.topics() for one in topic.partitions), eligible)
+        return cls(frozenset(one.node_id for one in view.brokers()), eligible, closed, load)
 
 
 def check_assignment(brokers: Sequence[int], candidates: Candidates, replication_factor: int | None) -> None:
@@ -31,11 +62,13 @@ def check_assignment(brokers: Sequence[int], candidates: Candidates, replication
         raise InvalidReplicaAssignment("A partition's assignment names no broker.")
     if len(set(brokers)) != len(brokers):
         raise InvalidReplicaAssignment(f"A partition's assignment names a broker twice: {list(brokers)}.")
-    unknown = [broker for broker in brokers if broker not in candidates.live]
+    unknown = [broker for broker in brokers if broker not in candidates.usable]
     if unknown:
         raise InvalidReplicaAssignment(
             f"The manual partition assignment includes broker {unknown[0]}, but no such broker is registered."
         )
+    if candidates.eligible.isdisjoint(brokers):
+        raise InvalidReplicaAssignment(f"All brokers of the assignment {list(brokers)} are fenced or stopping.")
     closed = [broker for broker in brokers if broker in candidates.closed]
     if closed:
         raise InvalidReplicaAssignment(
@@ -47,10 +80,13 @@ def check_assignment(brokers: Sequence[int], candidates: Candidates, replication
         )
 
 
-def place_replicas(replication_factor: int, candidates: Candidates) -> tuple[int, ...]:
-    """Return the brokers of a new partition. Raises `InvalidReplicationFactor` when there are not enough of them."""
-    brokers = candidates.live - candidates.closed
-    if not brokers:
+def place_replicas(count: int, replication_factor: int, candidates: Candidates) -> list[Sequence[int]]:
+    """Return the replicas of `count` new partitions. Raises `InvalidReplicationFactor` if there are too few brokers.
+
+    In a cluster the brokers take turns as leaders, starting with the least loaded one.
+    """
+    brokers, load = candidates.usable - candidates.closed, candidates.load
+    if brokers.isdisjoint(candidates.eligible):
         raise InvalidReplicationFactor("All brokers are currently fenced, or have all their log directories cordoned.")
     if replication_factor > len(brokers):
         raise InvalidReplicationFactor(
@@ -58,17 +94,27 @@ def place_replicas(replication_factor: int, candidates: Candidates) -> tuple[int
             f"{replication_factor} cannot be reached because only {len(brokers)} broker(s) are registered or some "
             "brokers have all their log directories cordoned."
         )
-    return tuple(sorted(brokers)[:replication_factor])
+    if load is None:
+        return [sorted(brokers)[:replication_factor]] * count
+    ring = sorted(brokers & candidates.eligible, key=lambda one: (load[one], one))
+    spare = sorted(brokers - candidates.eligible)
+    rotations = [(*ring[first:], *ring[:first], *spare)[:replication_factor] for first in range(len(ring))]
+    placed: list[Sequence[int]] = [rotations[number % len(ring)] for number in range(count)]
+    load.update(replicas[0] for replicas in placed)
+    return placed
 
 
-def new_partition(partition: int, replicas: Sequence[int], directory_id: bytes) -> PartitionImage:
-    """Return a new partition: led by its first replica, with all replicas in sync and both epochs at 0."""
+def new_partition(
+    partition: int, replicas: Sequence[int], directory_id: bytes, eligible: Container[int] | None = None
+) -> PartitionImage:
+    """Return a new partition with both epochs at 0. Its `eligible` replicas are in sync, and the first one leads."""
+    isr = tuple(one for one in replicas if eligible is None or one in eligible)
     return PartitionImage(
         partition=partition,
-        leader=replicas[0],
+        leader=isr[0],
         leader_epoch=0,
         partition_epoch=0,
         replicas=tuple(replicas),
-        isr=tuple(replicas),
+        isr=isr,
         directories=(directory_id,) * len(replicas),
     )

@@ -1,6 +1,7 @@
 """AlterPartitionReassignments (KIP-455).
 
-A single broker can only drop replicas on other brokers, which a directory from a larger cluster may list.
+A single broker can only drop replicas on other brokers, which a directory from a larger cluster may list. In a
+cluster any assignment is possible, since no data moves (see `leaders`).
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ from typing import NamedTuple
 
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, PartitionImage
-from ottla.broker.metadata.placement import Candidates, check_assignment
+from ottla.broker.metadata.leaders import target_replicas, with_live_isr, with_target
+from ottla.broker.metadata.partition_records import change_record
+from ottla.broker.metadata.placement import Candidates, check_assignment, live_brokers
 from ottla.broker.metadata.records import MetadataRecord, PartitionChangeRecord
 from ottla.errors import (
     InvalidReplicaAssignment,
@@ -46,7 +49,8 @@ def decide_reassignments(
     """
     candidates = Candidates.of(view, is_closed=is_closed)
     results: list[KafkaError | None] = []
-    records: list[MetadataRecord] = []
+    live = live_brokers(view)
+    changes: dict[tuple[TopicId, int], list[MetadataRecord]] = {}  # the last one for each partition
     for requested in reassignments:
         try:
             topic_id, partition = _find(view, requested)
@@ -55,14 +59,18 @@ def decide_reassignments(
             else:
                 check_assignment(requested.replicas, candidates, None)
                 target = requested.replicas
-            if not allow_replication_factor_change and len(target) != len(partition.replicas):
+            if not allow_replication_factor_change and len(target) != len(target_replicas(partition)):
                 raise InvalidReplicationFactor("The request does not allow changing the replication factor.")
-            records += _reduce(topic_id, partition, target, view.node_id)
+            changes[topic_id, partition.partition] = (
+                [change_record(topic_id, partition, with_live_isr(with_target(partition, target), live))]
+                if view.is_clustered
+                else _reduce(topic_id, partition, target, view.node_id)
+            )
         except KafkaError as error:
             results.append(error)
         else:
             results.append(None)
-    return Decision(records, results)
+    return Decision([record for records in changes.values() for record in records], results)
 
 
 def _find(view: MetadataView, requested: Reassignment) -> tuple[TopicId, PartitionImage]:

@@ -1,21 +1,23 @@
-"""UnregisterBroker and UnregisterController (KIP-500). Unlike Kafka, Ottla does not unregister itself."""
+"""UnregisterBroker and UnregisterController (KIP-500). Unlike Kafka, Ottla unregisters no running broker."""
 
 from __future__ import annotations
 
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.leaders import replica_removal_records
 from ottla.broker.metadata.records import UnregisterBrokerRecord, UnregisterControllerRecord
 from ottla.errors import BrokerIdNotRegistered, ControllerIdNotRegistered, InvalidRequest
 
 
 def decide_unregister_broker(view: MetadataView, broker_id: int) -> Decision[None]:
-    """Unregister a broker. Raises `BrokerIdNotRegistered`, or `InvalidRequest` for this broker."""
+    """Unregister a broker. Raises `BrokerIdNotRegistered`, or `InvalidRequest` for a running one."""
     broker = view.broker(broker_id)
     if broker is None:
         raise BrokerIdNotRegistered(f"Broker ID {broker_id} is not currently registered")
-    if broker_id == view.node_id:
+    if broker_id == view.node_id or (view.is_clustered and not broker.is_fenced):
         raise InvalidRequest("A broker cannot be unregistered while it runs.")
-    return Decision([UnregisterBrokerRecord(broker_id=broker_id, broker_epoch=broker.broker_epoch)], None)
+    replaced = replica_removal_records(view, broker_id) if view.is_clustered else ()
+    return Decision([*replaced, UnregisterBrokerRecord(broker_id=broker_id, broker_epoch=broker.broker_epoch)], None)
 
 
 def decide_unregister_controller(view: MetadataView, controller_id: int) -> Decision[None]:

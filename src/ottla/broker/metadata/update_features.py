@@ -58,6 +58,8 @@ def decide_update_features(
         if update.name in wanted:
             raise InvalidUpdateVersion(f"The request names the feature {update.name} more than once.")
         _check(update, levels.get(update.name, 0))
+        if view.is_clustered:
+            _check_brokers(view, update)
         wanted[update.name] = update.level
     _check_dependencies(levels | wanted)
     records: list[MetadataRecord] = [
@@ -88,6 +90,16 @@ def _check(update: FeatureUpdate, current: int) -> None:
         raise InvalidUpdateVersion(f"{what}: it is at {current}, and a downgrade was not requested.")
     if update.name in (METADATA_VERSION, KRAFT_VERSION):
         raise InvalidUpdateVersion(f"{what}: it is at {current}, and a downgrade could lose metadata.")
+
+
+def _check_brokers(view: MetadataView, update: FeatureUpdate) -> None:
+    for broker in view.brokers():
+        ranges = {one.name: (one.min_supported_version, one.max_supported_version) for one in broker.features}
+        low, high = ranges.get(update.name, (0, 0))
+        if not low <= update.level <= high:
+            raise InvalidUpdateVersion(
+                f"{update.name} cannot be set to {update.level}: broker {broker.node_id} has levels {low} to {high}."
+            )
 
 
 def _check_dependencies(levels: Mapping[str, int]) -> None:

@@ -18,6 +18,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
 from ottla.broker.runtime.deadlines import Deadline
+from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.time_slices import Steps, TimeSlices, at_once
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Clock, Timers
@@ -53,6 +54,8 @@ class ShardServices:
     time_slices: TimeSlices
     prepare_append: Callable[[Shard], None]
     """Called before each append. Raises if this broker cannot write to the partition."""
+    lease: Lease | None = None
+    """In a cluster, shards serve requests only while it is valid."""
 
 
 class ShardLog:
@@ -227,10 +230,15 @@ class ShardSet(Generic[StateT]):
         self._logs: dict[int, ShardLog] = {}  # loading or loaded
         self._loaded: dict[int, StateT] = {}
         self._unreadable: set[int] = set()
+        self._expected: set[int] = set()
 
     def open(self, partition_count: int) -> None:
         """Note that the topic exists, without loading any shard."""
         self.partition_count = self.partition_count or partition_count
+
+    def expect(self, partition: int) -> None:
+        """Report a shard as loading while its log is restored. `load` or `unload` must follow."""
+        self._expected.add(partition)
 
     def load(self, partition: int, epoch: int) -> None:
         """Start loading a shard in time slices, unless it is already held at this leader epoch or a later one."""
@@ -273,6 +281,7 @@ class ShardSet(Generic[StateT]):
     def unload(self, partition: int) -> None:
         """Discard a shard, loaded or loading. Its waiting requests fail with `NotCoordinator`."""
         self._unreadable.discard(partition)
+        self._expected.discard(partition)
         log, state = self._logs.pop(partition, None), self._loaded.pop(partition, None)
         if log is not None:
             log.close()
@@ -282,7 +291,7 @@ class ShardSet(Generic[StateT]):
     def close(self) -> None:
         """Unload all shards, because the broker is stopping or the topic was deleted."""
         self.partition_count = 0
-        for partition in [*self._logs, *self._unreadable]:
+        for partition in [*self._logs, *self._unreadable, *self._expected]:
             self.unload(partition)
 
     def partition_of(self, key: str) -> int:
@@ -297,10 +306,12 @@ class ShardSet(Generic[StateT]):
 
     def get(self, partition: int) -> StateT:
         """Return a loaded shard. Raises `CoordinatorLoadInProgress` or `NotCoordinator`."""
+        if self._is_lease_expired():
+            raise NotCoordinator
         state = self._loaded.get(partition)
         if state is not None:
             return state
-        if partition in self._logs:
+        if partition in self._logs or partition in self._expected:
             raise CoordinatorLoadInProgress
         if partition in self._unreadable:
             raise NotCoordinator(f"{self.topic}-{partition} could not be loaded: see the broker's log")
@@ -313,7 +324,11 @@ class ShardSet(Generic[StateT]):
     @property
     def is_loading(self) -> bool:
         """Whether a shard is still loading, so that a listing would be incomplete."""
-        return len(self._logs) > len(self._loaded)
+        return len(self._logs) + len(self._expected) > len(self._loaded) or self._is_lease_expired()
+
+    def _is_lease_expired(self) -> bool:
+        lease = self._services.lease
+        return lease is not None and not lease.is_valid()
 
 
 @contextmanager

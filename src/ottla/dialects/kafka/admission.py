@@ -99,21 +99,28 @@ class Interceptor:
 class Admission:
     """The interceptors of one broker. Requests visit them in order, responses in reverse order."""
 
-    __slots__ = ("_fast_path", "_interceptors", "is_active", "watches_fast_path")
+    __slots__ = ("_fast_path", "_interceptors", "_last", "is_active", "watches_fast_path")
 
     def __init__(self) -> None:
         self._interceptors: list[Interceptor] = []  # replaced, never mutated: a hook may attach or detach
         self._fast_path: list[Interceptor] = []
+        self._last: Interceptor | None = None
         self.is_active = False
         self.watches_fast_path = False
 
     def attach(self, interceptor: Interceptor, *, first: bool = False, fast_path: bool = True) -> None:
         """Add an interceptor, also for existing connections. Without `fast_path` it is not consulted for that path."""
         self._interceptors = [interceptor, *self._interceptors] if first else [*self._interceptors, interceptor]
+        self._interceptors.sort(key=lambda other: other is self._last)
         self.is_active = True
         if fast_path:
             self._fast_path = [*self._fast_path, interceptor]
             self.watches_fast_path = True
+
+    def attach_last(self, interceptor: Interceptor) -> None:
+        """Add the one interceptor that sees requests after all others, including those attached later."""
+        self._last = interceptor
+        self.attach(interceptor)
 
     def detach(self, interceptor: Interceptor) -> None:
         self._interceptors = [other for other in self._interceptors if other is not interceptor]

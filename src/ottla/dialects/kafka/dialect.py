@@ -34,11 +34,19 @@ class KafkaDialect:
         self._buffers = ReceiveBuffers()
         self._max_request_bytes = max_request_bytes
         self._import_in(IMPORT_AFTER_SECONDS)
+        self._is_throttling = False
+        self._attach_interceptors()
+
+    def _attach_interceptors(self) -> None:
+        broker = self._broker
+        if broker.leadership is not None:
+            from ottla.dialects.kafka.cluster_gate import ClusterGate
+
+            self.router.admission.attach_last(ClusterGate(broker, broker.leadership, self.router))
         if broker.authorizer is not None:
             from ottla.dialects.kafka.authorization import Authorization
 
             self.router.admission.attach(Authorization(), fast_path=False)  # that path checks its topics itself
-        self._is_throttling = False
         broker.image.client_quotas.watchers.append(lambda key: self._start_throttling())
         self._start_throttling()
 

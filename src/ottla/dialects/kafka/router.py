@@ -7,6 +7,7 @@ file descriptor nor on files that an upgrade may have replaced.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from importlib import import_module
 from typing import Final, NamedTuple, cast
 
@@ -104,10 +105,11 @@ PIPELINED: Final = frozenset({ApiKey.PRODUCE})
 class Router:
     """The routes and the admission point that all Kafka connections of a broker share."""
 
-    __slots__ = ("admission", "known", "unsupported_version")
+    __slots__ = ("admission", "known", "pipelined", "unsupported_version")
 
     def __init__(self, admission: Admission | None = None) -> None:
         self.admission = admission or Admission()
+        self.pipelined: Container[ApiKey] = PIPELINED
         announced = sorted({*HANDLERS, ApiKey.API_VERSIONS} - UNANNOUNCED)
         answer_versions = api_versions.handler_for([_announced(key) for key in announced])
         self.known: dict[int, Route] = {ApiKey.API_VERSIONS: _route(ApiKey.API_VERSIONS, answer_versions)}
@@ -119,7 +121,9 @@ class Router:
         route = self.known.get(api_key)
         if route is None and api_key in HANDLERS:
             key = ApiKey(api_key)
-            route = self.known[api_key] = _route(key, _import_handler(HANDLERS[key]))
+            route = self.known[api_key] = _route(
+                key, _import_handler(HANDLERS[key]), is_pipelined=key in self.pipelined
+            )
         return route
 
     def import_next(self) -> bool:
@@ -139,9 +143,9 @@ def _import_handler(name: str) -> Handler:
     return cast(Handler, getattr(import_module(f"ottla.dialects.kafka.handlers.{module}"), function))
 
 
-def _route(key: ApiKey, handler: Handler) -> Route:
+def _route(key: ApiKey, handler: Handler, *, is_pipelined: bool = False) -> Route:
     api = API[key]
-    return Route(api.request, api.min_version, min(api.max_version, api.announced[1]), handler, key in PIPELINED)
+    return Route(api.request, api.min_version, min(api.max_version, api.announced[1]), handler, is_pipelined)
 
 
 def _announced(key: ApiKey) -> ApiVersion:

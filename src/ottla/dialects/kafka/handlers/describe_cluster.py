@@ -28,7 +28,7 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
     broker = context.broker
     response = DescribeClusterResponse(
         cluster_id=broker.cluster_id,
-        controller_id=broker.node_id,
+        controller_id=broker.controller_id,
         brokers=[
             DescribeClusterBroker(broker_id=one.node_id, host=one.host, port=one.port, rack=one.rack)
             for one in broker.membership.brokers(context.listener_name)

@@ -13,6 +13,7 @@ from ottla.broker.metadata.elect_leaders import (
     elections_needed,
 )
 from ottla.broker.metadata.image import MetadataView
+from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import InvalidRequest, KafkaError
 from ottla.protocol.messages.elect_leaders import (
@@ -54,11 +55,11 @@ def _refusal(request: ElectLeadersRequest, error: KafkaError) -> ElectLeadersRes
     return ElectLeadersResponse(error_code=error.code, replica_election_results=rows)
 
 
-def _topic(name: str, outcomes: list[tuple[int, KafkaError]]) -> ReplicaElectionResult:
+def _topic(name: str, outcomes: list[tuple[int, KafkaError | None]]) -> ReplicaElectionResult:
     return ReplicaElectionResult(
         topic=name,
         partition_result=[
-            PartitionResult(partition_id=number, error_code=error.code, error_message=str(error))
+            PartitionResult(partition_id=number, error_code=code_of(error), error_message=str(error) if error else None)
             for number, error in outcomes
         ],
     )

@@ -9,9 +9,10 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from ottla.broker.metadata.image import MetadataView, PartitionImage, TopicImage
+from ottla.broker.metadata.image import NO_LEADER, MetadataView, PartitionImage, TopicImage
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import map_in_steps
+from ottla.errors import LeaderNotAvailable
 from ottla.protocol.codec import element_codec
 from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponsePartition, MetadataResponseTopic
 from ottla.protocol.primitives import Writer
@@ -95,6 +96,7 @@ def offline_replicas(partition: PartitionImage, live: frozenset[int]) -> list[in
 
 def _partition(partition: PartitionImage, live: frozenset[int]) -> MetadataResponsePartition:
     return MetadataResponsePartition(
+        error_code=LeaderNotAvailable.code if partition.leader == NO_LEADER else 0,
         partition_index=partition.partition,
         leader_id=partition.leader,
         leader_epoch=partition.leader_epoch,

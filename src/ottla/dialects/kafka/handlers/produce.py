@@ -109,7 +109,7 @@ def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[
             merger.add(topic, topic.partition_data)
         topics = merger.topics()
     if produce.transaction is not None:
-        _copy_records(request.topic_data)
+        copy_records(request.topic_data)
         return produce.run_transaction(topics)
     for topic in topics:
         if topic.partition_data:
@@ -117,7 +117,7 @@ def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[
     return produce.finish()
 
 
-def _copy_records(topics: list[TopicProduceData]) -> None:
+def copy_records(topics: list[TopicProduceData]) -> None:
     """Detach the batches from the receive buffer, which is reused while the request waits."""
     for topic in topics:
         for data in topic.partition_data:

@@ -119,7 +119,7 @@ def _find_partition(request: OneBatch, context: RequestContext) -> Partition | N
     if request.is_compressed and partition.rules.codec is not None:  # recompression is too slow for a run
         return None
     # LogAppendTime modifies the batch, so the general path could not validate it again after a failure.
-    return None if partition.rules.is_append_time else partition
+    return None if partition.rules.is_append_time or not partition.is_led else partition
 
 
 def _append(

@@ -1,0 +1,64 @@
+"""Halting a cluster whose database lost confirmed commits, and resuming it once an operator accepts the loss."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla.broker.metadata.image import NO_LEADER
+from ottla.broker.metadata.partition_records import partition_record
+from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
+from ottla.cluster.control.metadata_log import Proposal, load_state
+from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.schema import ACTIVE, HALTED
+from ottla.cluster.services import Services
+
+EPOCH_MARGIN: Final = 10_000
+PRODUCER_ID_MARGIN: Final = 1_000_000_000
+"""Both exceed what the lost commits can have handed out, so that no value known to a client is used again."""
+
+
+class Regression(ClusterError):
+    """The database has lost commits that it confirmed, as after the promotion of an asynchronous standby."""
+
+
+def check_active(state: str) -> None:
+    """Raise `ClusterError` unless brokers may run in this state of the cluster."""
+    if state == HALTED:
+        raise ClusterError(
+            "the cluster is halted because its database lost confirmed commits; restore them or accept the loss "
+            "(see docs/cluster.md)"
+        )
+    if state != ACTIVE:
+        raise ClusterError(f"the cluster is {state}; brokers can run once that is complete")
+
+
+async def halt(session: Session) -> None:
+    """Stop all brokers from committing, and new ones from starting. Raises `DatabaseError`."""
+    async with session.transaction() as connection:
+        await connection.execute("update cluster set state = $1", HALTED)
+        await connection.execute("update lease set fenced = true where not fenced")
+
+
+async def accept_loss(services: Services) -> None:
+    """Continue with what the database has, after a halt or a restore from backup. Restart all brokers afterwards.
+
+    Raises:
+        ClusterError: The database is unavailable, or an import or export is in progress.
+    """
+    session = services.database.session()
+    async with session.transaction(timeout=60) as connection:
+        cluster = (await connection.fetch("select state, metadata_end from cluster for update"))[0]
+        if cluster["state"] != HALTED:
+            check_active(cluster["state"])
+        await connection.execute("update lease set fenced = true where not fenced")
+        state = await load_state(connection, services.cluster_id)
+        next_id = state.next_producer_id + PRODUCER_ID_MARGIN
+        records: list[MetadataRecord] = [ProducerIdsRecord(broker_id=-1, next_producer_id=next_id)]
+        for topic in state.topics():
+            for old in topic.partitions:
+                new = old._replace(leader=NO_LEADER, leader_epoch=old.leader_epoch + EPOCH_MARGIN)
+                records.append(partition_record(topic.topic_id, new))
+        await Proposal(state, cluster["metadata_end"], records).append(connection, None)
+        await connection.execute("update cluster set state = $1", ACTIVE)
+    session.close()

@@ -1,0 +1,176 @@
+"""Renewing this broker's lease, and fencing the leases of brokers that have stopped renewing theirs.
+
+No clocks are compared. A broker serves for 80% of its timeout after *sending* a successful renewal. A peer fences it
+after watching its `beat` stand still for the whole timeout, counting only time in which the peer itself could commit.
+So an outage of the database fences nobody.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Protocol
+from uuid import UUID
+
+from ottla.broker.metadata.image import MetadataView
+from ottla.cluster.control.peer_identity import PeerIdentity
+from ottla.cluster.database import Connection, Session
+from ottla.cluster.errors import DatabaseError
+
+# Fractions of the lease timeout.
+WATCH_EVERY: Final = 0.05
+RENEW_EVERY: Final = 0.2
+SERVE_FOR: Final = 0.8
+
+QUERY_SECONDS: Final = 3.0
+"""Short enough to replace a dead connection before a default lease expires."""
+
+_log = logging.getLogger(__name__)
+
+
+class LeaseHolder(Protocol):
+    """The broker whose lease is kept."""
+
+    @property
+    def confirmed_seq(self) -> int:
+        """The number of the last data commit that the database confirmed."""
+
+    def on_renewed(self, expires_at: float) -> None: ...
+
+    def on_fenced(self) -> None: ...
+
+    def on_regression(self, reason: str) -> None: ...
+
+    def on_peers_fenced(self, leases: Collection[UUID]) -> None:
+        """These leases are fenced, but the metadata still shows their brokers as live."""
+
+
+@dataclass(slots=True)
+class WatchedLease:
+    """An unfenced lease. Those of offline tools have no `peer`."""
+
+    beat: int
+    peer: PeerIdentity | None
+    was_renewed: bool = False
+    silent_seconds: float = 0.0
+
+
+class LeaseKeeper:
+    """Holds one lease at a time. Keep `run` running."""
+
+    def __init__(self, session: Session, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
+        self.watched: dict[UUID, WatchedLease] = {}
+        self._session = session
+        self._view = view
+        self._holder = holder
+        self._timeout_ms = timeout_ms
+        self._timeout = timeout_ms / 1000
+        self._lease_id: UUID | None = None
+        self._renewed_at = -math.inf
+        self._watched_at = -math.inf
+        self._is_connected = True
+        self._is_due = asyncio.Event()
+
+    async def acquire(self, lease_id: UUID, peer: PeerIdentity) -> None:
+        """Create a lease and start renewing it. Raises `DatabaseError`."""
+        sent_at = time.monotonic()
+        async with self._session.use() as connection:
+            await connection.execute(
+                "insert into lease (id, node_id, timeout_ms, peer) values ($1, $2, $3, $4)",
+                *(lease_id, self._view.node_id, self._timeout_ms, peer.to_json()),
+            )
+        self._lease_id = lease_id
+        self._note_renewal(sent_at)
+        self.watch_now()
+
+    async def release(self) -> None:
+        """Stop renewing the lease and fence it. If the database is unavailable, it is left to expire."""
+        lease_id, self._lease_id = self._lease_id, None
+        if lease_id is not None:
+            with suppress(DatabaseError):
+                async with self._session.use(QUERY_SECONDS) as connection:
+                    await connection.execute("update lease set fenced = true where id = $1", lease_id)
+
+    def watch_now(self) -> None:
+        self._is_due.set()
+
+    async def run(self) -> None:
+        while True:
+            self._is_due.clear()
+            if self._lease_id is not None:
+                await self._keep(self._lease_id)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(self._timeout * WATCH_EVERY, 1)):
+                    await self._is_due.wait()
+
+    async def _keep(self, lease_id: UUID) -> None:
+        try:
+            if time.monotonic() - self._renewed_at >= self._timeout * RENEW_EVERY:
+                await self._renew(lease_id)
+            # Before the query, so that a broker that registers meanwhile is not mistaken for a fenced one.
+            registered = {UUID(bytes=one.incarnation_id) for one in self._view.brokers() if not one.is_fenced}
+            async with self._session.use(QUERY_SECONDS) as connection:
+                await self._watch(connection)
+        except DatabaseError as error:
+            if self._is_connected:
+                _log.warning("the database is unavailable, retrying: %s", error)
+            self._is_connected = False
+            for lease in self.watched.values():
+                lease.silent_seconds = 0.0
+            return
+        if not self._is_connected:
+            _log.info("the database is available again")
+        self._is_connected = True
+        if fenced := registered - self.watched.keys() - {lease_id}:
+            self._holder.on_peers_fenced(fenced)
+
+    async def _renew(self, lease_id: UUID) -> None:
+        sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
+        async with self._session.use(QUERY_SECONDS) as connection:
+            renew = "update lease set beat = beat + 1 where id = $1 returning fenced, seq"
+            row = await connection.fetchrow(renew, lease_id)
+        if lease_id != self._lease_id:
+            return
+        if row is not None and row["seq"] < confirmed:
+            self._holder.on_regression(f"the database has {row['seq']} of this broker's {confirmed} commits")
+        elif row is None or row["fenced"]:  # the collector deletes fenced leases
+            self._holder.on_fenced()
+        else:
+            self._note_renewal(sent_at)
+
+    def _note_renewal(self, sent_at: float) -> None:
+        self._renewed_at = sent_at
+        self._holder.on_renewed(sent_at + self._timeout * SERVE_FOR)
+
+    async def _watch(self, connection: Connection) -> None:
+        rows = await connection.fetch(
+            "select id, beat, timeout_ms, case when id <> all($1::uuid[]) then peer end from lease where not fenced",
+            list(self.watched),
+        )
+        now = time.monotonic()
+        # A longer gap means that this broker or the database stalled, and so may have the others.
+        elapsed, self._watched_at = min(now - self._watched_at, self._timeout * RENEW_EVERY), now
+        watched = {}
+        for lease_id, beat, timeout_ms, peer in rows:
+            lease = self.watched.get(lease_id)
+            if lease is None:
+                lease = WatchedLease(beat, PeerIdentity.from_json(peer) if peer else None)
+            elif lease.beat != beat:
+                lease = WatchedLease(beat, lease.peer, was_renewed=True)
+            else:
+                lease.silent_seconds += elapsed
+            if lease.silent_seconds * 1000 < timeout_ms or not await _fence_if_silent(connection, lease_id, beat):
+                watched[lease_id] = lease
+        self.watched = watched
+
+
+async def _fence_if_silent(connection: Connection, lease_id: UUID, beat: int) -> bool:
+    # Waiting for a paused broker's lock would delay this broker's own renewal.
+    fence = """update lease set fenced = true
+               where id = (select id from lease where id = $1 and beat = $2 for update skip locked) returning true"""
+    return bool(await connection.fetchval(fence, lease_id, beat))

@@ -1,0 +1,116 @@
+"""Authenticated connections to the other brokers' peer listeners."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.runtime.lease import Lease
+from ottla.broker.runtime.peers import PEER_TIMEOUT_MS
+from ottla.client.connection import Connection, ConnectionSettings, open_connection
+from ottla.client.security.sasl import SaslScram
+from ottla.cluster.control.leases import LeaseKeeper
+from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSecrets
+from ottla.errors import KafkaError
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
+from ottla.security.sasl.scram import ScramCredential
+
+CONNECT_TIMEOUT_MS: Final = 3_000
+RECONNECT_SECONDS: Final = 0.1
+
+_log = logging.getLogger(__name__)
+
+
+class PeerNetwork:
+    """Sends requests to live brokers, and is the `CredentialStore` for their logins, whose user name is the lease id.
+
+    Each API has its own connection: responses arrive in order, and AddPartitionsToTxn may wait for a WriteTxnMarkers.
+    """
+
+    def __init__(self, view: MetadataView, lease: Lease, keeper: LeaseKeeper) -> None:
+        self.secrets = PeerSecrets()
+        self._view = view
+        self._lease = lease
+        self._keeper = keeper
+        self._links: dict[tuple[bytes, ApiKey], asyncio.Task[Connection | None]] = {}
+        self._unreachable: set[bytes] = set()
+
+    def user(self, mechanism: str, name: str) -> ScramCredential | None:
+        peer = next((one.peer for lease_id, one in self._keeper.watched.items() if lease_id.hex == name), None)
+        return None if peer is None else peer.credential
+
+    def token(self, token_id: str) -> None:
+        """Peers have no delegation tokens."""
+
+    def send(self, node_id: int, request: Message, done: Callable[[Any], None]) -> None:
+        """Send a request once. `done` is called later with the response, or with None if there will be none."""
+        broker = self._view.broker(node_id)
+        if broker is None or broker.is_fenced:
+            asyncio.get_running_loop().call_soon(done, None)
+            return
+        api_key = ApiKey(type(request).SCHEMA.key or 0)
+        link = self._links.get((broker.incarnation_id, api_key))
+        if link is None or (link.done() and _open_connection_of(link) is None):
+            link = asyncio.create_task(self._connect(node_id, broker.incarnation_id))
+            self._links[broker.incarnation_id, api_key] = link
+        link.add_done_callback(partial(_send, api_key, request, done))
+
+    def disconnect_fenced(self) -> None:
+        """Fail the requests to fenced brokers, or all requests if this broker is fenced."""
+        is_member = self._lease.incarnation_id is not None
+        live = {one.incarnation_id for one in self._view.brokers() if is_member and not one.is_fenced}
+        self._unreachable &= live
+        for key in [key for key in self._links if key[0] not in live]:
+            link = self._links.pop(key)
+            if not link.cancel() and (connection := _open_connection_of(link)) is not None:
+                connection.abandon()
+
+    async def _connect(self, node_id: int, incarnation_id: bytes) -> Connection | None:
+        watched, own_id = self._keeper.watched.get(UUID(bytes=incarnation_id)), self._lease.incarnation_id
+        if watched is not None and (peer := watched.peer) is not None and own_id is not None:
+            try:
+                connection = await open_connection(peer.host, peer.port, self._settings(peer, own_id))
+            except KafkaError as error:
+                if incarnation_id not in self._unreachable:
+                    _log.warning("cannot connect to the peer listener of broker %d: %s", node_id, error)
+                self._unreachable.add(incarnation_id)
+            else:
+                self._unreachable.discard(incarnation_id)
+                return connection
+        await asyncio.sleep(RECONNECT_SECONDS)
+        return None
+
+    def _settings(self, peer: PeerIdentity, own_id: bytes) -> ConnectionSettings:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False  # the authority identifies the process
+        context.load_verify_locations(cadata=peer.authority)
+        return ConnectionSettings(
+            client_id=f"broker-{self._view.node_id}",
+            request_timeout_ms=PEER_TIMEOUT_MS,
+            connect_timeout_ms=CONNECT_TIMEOUT_MS,
+            ssl=context,
+            authenticate=SaslScram(own_id.hex(), self.secrets.password, MECHANISM),
+        )
+
+
+def _open_connection_of(link: asyncio.Task[Connection | None]) -> Connection | None:
+    connection = None if link.cancelled() else link.result()
+    return connection if connection is not None and connection.is_open else None
+
+
+def _send(
+    api_key: ApiKey, request: Message, done: Callable[[Any], None], link: asyncio.Task[Connection | None]
+) -> None:
+    connection = _open_connection_of(link)
+    if connection is None:
+        done(None)
+    else:
+        response = connection.send(api_key, request, connection.version_for(api_key))
+        response.add_done_callback(lambda _: done(None if response.exception() else response.result()))

@@ -1,0 +1,291 @@
+"""`ControlPlane`: a broker's membership in its cluster, from joining to handing over.
+
+Each membership has a new lease, whose id is also the incarnation id of the broker's registration. A broker that is
+fenced drops all its partitions and joins again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, Protocol
+from uuid import UUID, uuid4
+
+from ottla.broker.broker import Broker
+from ottla.broker.leadership import Leadership
+from ottla.broker.membership import ClusterMembership
+from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.image import ListenerImage
+from ottla.broker.metadata.leaders import decide_fence, decide_join, decide_shutdown
+from ottla.broker.metadata.placement import eligible_brokers
+from ottla.broker.metadata.quorum import NO_DIRECTORY
+from ottla.broker.metadata.refusal import MetadataRefused
+from ottla.broker.metadata.registration import BrokerIdentity
+from ottla.broker.metadata.state import TopicChanges
+from ottla.broker.runtime.lease import Lease
+from ottla.cluster.control.controller import POLL_SECONDS, SharedController
+from ottla.cluster.control.halt import Regression, check_active, halt
+from ottla.cluster.control.leases import LeaseKeeper
+from ottla.cluster.control.peer_identity import PeerIdentity
+from ottla.cluster.control.peer_network import PeerNetwork
+from ottla.cluster.control.peers import ClusterPeers
+from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.ownership import LeaseListener
+from ottla.cluster.services import Services
+from ottla.config.broker_config import BrokerConfig
+from ottla.engine import Offload, SharedLog
+from ottla.errors import DuplicateBrokerRegistration
+
+HANDOVER_SECONDS: Final = 10.0
+"""How long a stopping broker tries to hand over. Its remaining partitions then fail over."""
+LEAVE_SECONDS: Final = 2.0
+RETRY_SECONDS: Final = 1.0
+_DRAIN_POLL_SECONDS: Final = 0.01
+
+_log = logging.getLogger(__name__)
+
+
+class LeasedLog(SharedLog, Protocol):
+    """The data plane, which commits under the lease that it is attached to."""
+
+    @property
+    def confirmed_seq(self) -> int: ...
+
+    def attach(self, lease_id: UUID, listener: LeaseListener, /) -> None: ...
+
+    def detach(self) -> None: ...
+
+
+class ControlPlane:
+    """Call `open`, `advertise_peer` and `activate` to start, and `hand_over` and `close` to stop."""
+
+    _peer: PeerIdentity
+
+    def __init__(self, config: BrokerConfig, offload: Offload, services: Services, log: LeasedLog) -> None:
+        self._config = config
+        self._offload = offload
+        self._services = services
+        self._log = log
+        self._identity = BrokerIdentity(services.cluster_id, config.node_id, NO_DIRECTORY, b"", (), config.rack)
+        self._lease = Lease()
+        self.metadata = SharedController(services.database.session(), self._identity, config, self._on_replayed)
+        self._view = self.metadata.view
+        self.membership = ClusterMembership(self._view)
+        self.leadership = Leadership(log, self._lease, offload, self.metadata.refresh)
+        timeout_ms = config.integer("ottla.cluster.lease.ms")
+        self._keeper = LeaseKeeper(services.database.session(), self._view, self, timeout_ms)
+        self.network = PeerNetwork(self._view, self._lease, self._keeper)
+        self._eligible: frozenset[int] = frozenset()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._joining: asyncio.Task[None] | None = None
+        self._failover: asyncio.Task[None] | None = None
+        self._is_stopping = False
+        self._failure: str | None = None
+
+    def create_peers(self, broker: Broker) -> ClusterPeers:
+        return ClusterPeers(broker, self._offload.call_soon, self.network)
+
+    def problems(self) -> list[str]:
+        """Return why this broker cannot serve; an empty list if it can."""
+        if self._failure is not None:
+            return [self._failure]
+        if self._lease.incarnation_id is None:
+            return ["this broker is not a member of the cluster; it joins once the database and the store respond"]
+        return [] if self._lease.is_valid() else [f"cannot renew the lease in {self._services.database.name}"]
+
+    # -- start and stop --
+
+    async def open(self) -> None:
+        """Load the metadata. Raises `ClusterError` or `MetadataRefused`."""
+        check_active(self._services.state)
+        await self.metadata.load()
+
+    def advertise_peer(self, host: str, port: int) -> None:
+        self._peer = self.network.secrets.identity(host, port)
+
+    async def activate(self, listeners: Sequence[ListenerImage]) -> None:
+        """Join the cluster. After a crash this waits until the node's old lease expires. Raises `ClusterError`."""
+        self._identity = self._identity._replace(listeners=listeners)
+        self._spawn(self.metadata.run())
+        self._spawn(self._keeper.run())
+        self._joining = asyncio.create_task(self._join(is_startup=True))
+        while not self._joining.done():  # `_rejoin` may replace it
+            await asyncio.wait([self._joining])
+        if self._failure is not None:
+            raise ClusterError(self._failure)
+        self._joining.result()
+
+    async def hand_over(self) -> None:
+        """Pass all partitions to other brokers, while clients are still connected and can be redirected."""
+        self._stop_joining()
+        if self._lease.incarnation_id is None or not self._lease.is_valid():
+            return
+        try:
+            async with asyncio.timeout(HANDOVER_SECONDS):
+                await self.metadata.propose(partial(decide_shutdown, self._view, self._lease.incarnation_id))
+                while self.leadership.owned_count:
+                    await asyncio.sleep(_DRAIN_POLL_SECONDS)
+        except TimeoutError:
+            _log.warning("%d partition(s) could not be handed over and will fail over", self.leadership.owned_count)
+
+    async def close(self) -> None:
+        """Leave the cluster. If the database is unavailable, the lease is left to expire."""
+        self._stop_joining()
+        incarnation_id = self._lease.incarnation_id
+        self._drop_partitions()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_SECONDS):
+                if incarnation_id is not None:
+                    await self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
+                await self._keeper.release()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    # -- joining --
+
+    async def _join(self, *, is_startup: bool = False) -> None:
+        lease_id = uuid4()
+        await self._keeper.acquire(lease_id, self._peer)
+        self.metadata.lease_id = lease_id
+        await self.metadata.propose(self.metadata.decide_bootstrap)
+        while True:
+            await self._wait_for_predecessor(is_startup=is_startup)
+            with suppress(DuplicateBrokerRegistration):
+                await self.metadata.propose(partial(self._decide_join, lease_id))
+                break
+        self._log.attach(lease_id, self)
+        self._lease.incarnation_id = lease_id.bytes
+        self._eligible = frozenset()
+        self._on_replayed(TopicChanges())
+
+    def _decide_join(self, lease_id: UUID) -> Decision[None]:
+        return decide_join(
+            self._view,
+            self._identity._replace(incarnation_id=lease_id.bytes),
+            broker_epoch=self.metadata.end_offset,
+            balances=self._config.boolean("auto.leader.rebalance.enable"),
+        )
+
+    async def _wait_for_predecessor(self, *, is_startup: bool) -> None:
+        node_id, is_reported = self._config.node_id, False
+        while (known := self._view.broker(node_id)) is not None and not known.is_fenced:
+            lease = self._keeper.watched.get(UUID(bytes=known.incarnation_id))
+            if lease is not None and lease.was_renewed and is_startup:
+                raise ClusterError(f"a running broker has node.id {node_id}; give each broker its own node.id")
+            if lease is not None and not is_reported:
+                _log.info("waiting for the lease of the previous broker %d to expire", node_id)
+                is_reported = True
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _rejoin(self, reason: str, *, delay_seconds: float = 0.0) -> None:
+        self._drop_partitions()
+        if not self._is_stopping and self._joining is not None:
+            _log.warning("%s; dropping all partitions and joining again", reason)
+            self._joining.cancel()
+            self._joining = self._spawn(self._join_again(delay_seconds))
+
+    async def _join_again(self, delay_seconds: float) -> None:
+        self.metadata.lease_id = None
+        await self._keeper.release()
+        await asyncio.sleep(delay_seconds)
+        while self._lease.incarnation_id is None:
+            try:
+                if delay_seconds:  # a broker that cannot upload must not take partitions from those that can
+                    await self._probe_store()
+                await self._join()
+            except ClusterError as error:
+                _log.debug("cannot join yet: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+        _log.info("joined the cluster again")
+
+    async def _probe_store(self) -> None:
+        key = f"probe-{self._config.node_id}"
+        await self._services.store.put(key, b"")
+        await self._services.store.delete([key])
+
+    def _stop_joining(self) -> None:
+        self._is_stopping = True
+        if self._joining is not None:
+            self._joining.cancel()
+
+    def _drop_partitions(self) -> None:
+        if self._lease.incarnation_id is not None:
+            self._lease.incarnation_id = None
+            self.leadership.follow(self._view.topic_names())
+            self._log.detach()
+            self.network.disconnect_fenced()
+
+    # -- events --
+
+    def _on_replayed(self, changes: TopicChanges) -> None:
+        own, incarnation_id = self._view.broker(self._config.node_id), self._lease.incarnation_id
+        if incarnation_id is not None and (own is None or own.is_fenced or own.incarnation_id != incarnation_id):
+            self.on_fenced()
+        previous, self._eligible = self._eligible, eligible_brokers(self._view)
+        is_same = previous == self._eligible
+        self.leadership.follow({*changes.created, *changes.moved} if is_same else self._view.topic_names())
+        self.network.disconnect_fenced()
+        if not is_same:
+            self._keeper.watch_now()  # for the credentials of a new peer
+
+    @property
+    def confirmed_seq(self) -> int:
+        return 0 if self._lease.incarnation_id is None else self._log.confirmed_seq
+
+    def on_renewed(self, expires_at: float) -> None:
+        self._lease.expires_at = expires_at
+        self.leadership.notify()
+
+    def on_fenced(self) -> None:
+        self._rejoin("this broker was fenced")
+
+    def on_storage_failure(self, reason: str) -> None:
+        self._rejoin(reason, delay_seconds=self._config.integer("ottla.cluster.lease.ms") / 2000)
+
+    def on_regression(self, reason: str) -> None:
+        self._fail(Regression(reason))
+
+    def on_peers_fenced(self, leases: Collection[UUID]) -> None:
+        if self._failover is None or self._failover.done():
+            self._failover = self._spawn(self._fail_over({lease.bytes for lease in leases}))
+
+    async def _fail_over(self, incarnations: set[bytes]) -> None:
+        for node_id in await self.metadata.propose(partial(decide_fence, self._view, incarnations)):
+            _log.info("fenced broker %d, whose lease has ended", node_id)
+
+    # -- failures --
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+        return task
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        """Stop serving for good: the metadata in memory can no longer be trusted, and a replay cannot be undone."""
+        if self._failure is not None:
+            return
+        cause = f"halting the cluster: {error}" if isinstance(error, Regression) else error
+        self._failure = f"{cause}; this broker serves nothing until it is restarted"
+        _log.error("%s", self._failure, exc_info=None if isinstance(error, ClusterError | MetadataRefused) else error)
+        self._stop_joining()
+        for task in self._tasks:
+            task.cancel()
+        self._drop_partitions()
+        self._spawn(self._halt() if isinstance(error, Regression) else self._keeper.release())
+
+    async def _halt(self) -> None:
+        session = self._services.database.session()
+        while True:
+            with suppress(DatabaseError):
+                return await halt(session)
+            await asyncio.sleep(POLL_SECONDS)

@@ -1,0 +1,167 @@
+"""The last interceptor of a cluster broker: holds a request until this broker's view is current enough to serve it.
+
+A client may know from another broker what this one has not replayed yet. So requests first catch up with the metadata;
+the frequent ones only if they name a partition that is not served here.
+
+Produce also waits for loads, handovers, the lease and backpressure. A log accepts any sequence from a producer that it
+does not know, so rejecting one batch and accepting the next would lose the first. For the same reason, a wait that
+expires closes the connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from operator import attrgetter
+from typing import Any, Final
+
+from ottla.broker.broker import Broker
+from ottla.broker.leadership import BRIEF_WAIT_SECONDS, Leadership
+from ottla.broker.partition import Partition
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.error_responses import error_response_in_steps
+from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.handlers.produce import copy_records
+from ottla.dialects.kafka.leader_hints import add_leader_hints
+from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settled, map_in_steps
+from ottla.dialects.kafka.router import Router
+from ottla.engine import Ticket
+from ottla.errors import NotLeaderOrFollower
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
+from ottla.protocol.messages.produce import ProduceRequest
+
+MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
+
+_NEVER_WAITING: Final = frozenset(
+    {
+        ApiKey.API_VERSIONS,
+        ApiKey.SASL_HANDSHAKE,
+        ApiKey.SASL_AUTHENTICATE,
+        ApiKey.HEARTBEAT,
+        ApiKey.ADD_OFFSETS_TO_TXN,
+        ApiKey.END_TXN,
+        ApiKey.SHARE_ACKNOWLEDGE,
+    }
+)
+_NEEDING_LEASE: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR, ApiKey.FETCH, ApiKey.SHARE_FETCH})
+"""A broker that is cut off from the database must not answer these, or its clients would never find the others."""
+
+_PARTITION_FIELDS: Final[dict[int, tuple[str, str, str, str]]] = {
+    ApiKey.PRODUCE: ("topic_data", "name", "partition_data", "index"),
+    ApiKey.FETCH: ("topics", "topic", "partitions", "partition"),
+    ApiKey.LIST_OFFSETS: ("topics", "name", "partitions", "partition_index"),
+    ApiKey.OFFSET_FOR_LEADER_EPOCH: ("topics", "topic", "partitions", "partition"),
+    ApiKey.DELETE_RECORDS: ("topics", "name", "partitions", "partition_index"),
+    ApiKey.DESCRIBE_PRODUCERS: ("topics", "name", "partition_indexes", ""),
+    ApiKey.SHARE_FETCH: ("topics", "", "partitions", "partition_index"),
+}
+"""For requests to partition leaders: the fields of the topics, a topic's name, its partitions and their numbers."""
+
+
+class ClusterGate(Interceptor):
+    """Calls the handler itself after a wait, so it must be attached last."""
+
+    def __init__(self, broker: Broker, leadership: Leadership, router: Router) -> None:
+        self._broker = broker
+        self._leadership = leadership
+        self._lease = leadership.lease
+        self._router = router
+        self._backpressure: Ticket | None = None
+
+    def allows_fast_path(self, context: RequestContext) -> bool:
+        return self._accepts_records()
+
+    def on_request(self, exchange: Exchange) -> HandlerResult:
+        api_key, request, is_long = exchange.header.api_key, exchange.request, exchange.context.is_long
+        if api_key in _NEVER_WAITING:
+            return None
+        if api_key in _NEEDING_LEASE and not self._lease.is_valid():
+            return self._handle_when_renewed(exchange)
+        if api_key not in _PARTITION_FIELDS:
+            return self._handle_when_current(exchange)
+        is_served = not is_long and _are_led(self._partitions(exchange))
+        if not isinstance(request, ProduceRequest):
+            return None if is_served else self._handle_when_loaded(exchange)
+        if is_served and self._accepts_records():
+            return None
+        if not is_long:  # a long request has its own buffer
+            copy_records(request.topic_data)
+        return self._produce_when_ready(exchange, request)
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        add_leader_hints(response, exchange.header.api_version, exchange.context)
+
+    def _handle_when_current(self, exchange: Exchange) -> Steps[Settled]:
+        if self._lease.is_valid():
+            yield from self._leadership.catch_up()
+        return (yield from run_handler(exchange, self._router))
+
+    def _handle_when_renewed(self, exchange: Exchange) -> Steps[Settled]:
+        if not (yield from self._leadership.wait_until(self._lease.is_valid, self._leadership.deadline())):
+            raise CloseConnection
+        return (yield from run_handler(exchange, self._router))
+
+    def _handle_when_loaded(self, exchange: Exchange) -> Steps[Settled]:
+        yield from self._wait_for_partitions(exchange, self._leadership.deadline())
+        return (yield from run_handler(exchange, self._router))
+
+    def _produce_when_ready(self, exchange: Exchange, request: ProduceRequest) -> Steps[Settled]:
+        leadership, incarnation_id = self._leadership, self._lease.incarnation_id
+        deadline = leadership.deadline(
+            min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), MAX_PRODUCE_WAIT_SECONDS)
+        )
+
+        def was_fenced() -> bool:  # which failed the connection's earlier batches
+            return incarnation_id is None or self._lease.incarnation_id != incarnation_id
+
+        while (yield from self._wait_for_partitions(exchange, deadline)) and not was_fenced():
+            if self._accepts_records():
+                return (yield from run_handler(exchange, self._router))
+            if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):
+                break
+        exchange.closes_connection = True
+        return (yield from error_response_in_steps(request, exchange.header.api_version, NotLeaderOrFollower()))
+
+    def _accepts_records(self) -> bool:
+        ticket = self._leadership.log.backpressure()
+        if ticket is not None and ticket is not self._backpressure:
+            self._backpressure = ticket
+            ticket.on_done(self._leadership.notify)
+        return ticket is None and self._lease.is_valid()
+
+    def _wait_for_partitions(self, exchange: Exchange, deadline: float) -> Steps[bool]:
+        """Return True once it is certain which of the request's partitions are served here."""
+        if _are_led((yield from self._distinct_partitions(exchange))):
+            return True
+        if not (yield from self._leadership.catch_up()):
+            return False
+        partitions = yield from self._distinct_partitions(exchange)
+        return (yield from self._leadership.wait_until_settled(filter(None, partitions), deadline))
+
+    def _distinct_partitions(self, exchange: Exchange) -> Steps[set[Partition | None]]:
+        partitions: set[Partition | None] = set()
+        yield from map_in_steps(self._partitions(exchange), partitions.add)
+        return partitions
+
+    def _partitions(self, exchange: Exchange) -> Iterator[Partition | None]:
+        """Yield the partitions that a request names, and None for unknown ones."""
+        topics_field, name_field, partitions_field, number_field = _PARTITION_FIELDS[exchange.header.api_key]
+        number_of: Any = attrgetter(number_field) if number_field else int
+        for requested in getattr(exchange.request, topics_field):
+            name, topic_id = getattr(requested, name_field, ""), getattr(requested, "topic_id", b"")
+            topic = self._broker.find_topic(name) if name else self._broker.find_topic_by_id(topic_id)
+            known = [] if topic is None else topic.partitions
+            for number in map(number_of, getattr(requested, partitions_field)):
+                yield known[number] if 0 <= number < len(known) else None
+
+
+def run_handler(exchange: Exchange, router: Router) -> Steps[Settled]:
+    """Handle a request that an interceptor has held back."""
+    handle = router.known[exchange.header.api_key].handle
+    result = exchange.run_timed(handle) if exchange.is_timed else handle(exchange.request, exchange.context)
+    return (yield from result) if isinstance(result, Generator) else result
+
+
+def _are_led(partitions: Iterable[Partition | None]) -> bool:
+    return all(partition is not None and partition.is_led for partition in partitions)

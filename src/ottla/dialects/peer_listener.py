@@ -1,0 +1,149 @@
+"""The listener on which a cluster's brokers call each other: Kafka's inter-broker requests over TLS and SCRAM.
+
+It is independent of the settings for clients. Their connection limits, memory limits, quotas and ACLs do not apply,
+because transactions could not complete while those are exhausted.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import ip_address
+from itertools import count
+from typing import Final
+
+from ottla.broker.broker import Broker
+from ottla.broker.runtime.time_slices import Steps
+from ottla.cluster.control.peer_identity import MECHANISM
+from ottla.config.broker_config import BrokerConfig
+from ottla.dialects.connection_gate import ConnectionGate
+from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.authentication import SaslDialect
+from ottla.dialects.kafka.cluster_gate import run_handler
+from ottla.dialects.kafka.dialect import KafkaDialect
+from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
+from ottla.dialects.kafka.router import Router
+from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
+from ottla.dialects.request_memory import RequestMemory
+from ottla.dialects.tls import TlsDialect
+from ottla.dialects.work_queue import WorkQueue
+from ottla.engine import Offload
+from ottla.protocol.apis import ApiKey
+from ottla.security.sasl.scram import CredentialStore, ScramServer
+from ottla.security.sasl.server import ServerMechanism
+from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair
+from ottla.security.tls.server import ServerTls
+
+MAX_CONNECTIONS: Final = 4096
+PEER_APIS: Final = frozenset(
+    {
+        ApiKey.ADD_PARTITIONS_TO_TXN,
+        ApiKey.WRITE_TXN_MARKERS,
+        ApiKey.LIST_OFFSETS,
+        ApiKey.INITIALIZE_SHARE_GROUP_STATE,
+        ApiKey.READ_SHARE_GROUP_STATE,
+        ApiKey.WRITE_SHARE_GROUP_STATE,
+        ApiKey.DELETE_SHARE_GROUP_STATE,
+        ApiKey.READ_SHARE_GROUP_STATE_SUMMARY,
+    }
+)
+
+_log = logging.getLogger(__name__)
+
+
+def peer_hosts(config: BrokerConfig, listeners: Sequence[Listener]) -> tuple[str, str | None]:
+    """Return the address to bind, and the host by which peers reach it; None stands for this machine's name.
+
+    Both come from the inter-broker listener. A container that binds all interfaces often advertises localhost, for
+    clients on its host, where other containers would not find it.
+    """
+    name = (config.text("inter.broker.listener.name") or "").upper()
+    index = next((index for index, one in enumerate(config.listeners) if one.name == name), 0)
+    bound, advertised = listeners[index].host, config.advertised_listeners[index].host
+    if not ip_address(bound).is_unspecified:
+        return bound, bound
+    return bound, None if advertised in ("", *LOCAL_HOSTS) else advertised
+
+
+def create_peer_listener(broker: Broker, key_pair: KeyPair, peers: CredentialStore, offload: Offload) -> Listener:
+    """Return the unbound listener."""
+    config = BrokerConfig.from_properties(
+        {
+            "listeners": "PEER://localhost:0",
+            "listener.security.protocol.map": "PEER:SASL_SSL",
+            "inter.broker.listener.name": "PEER",
+            "max.connections": str(MAX_CONNECTIONS),
+            "sasl.enabled.mechanisms": MECHANISM,
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.key": key_pair.key,
+            "ssl.keystore.certificate.chain": key_pair.certificate,
+        }
+    )
+    timers, clock, workers = broker.timers, broker.clock, WorkQueue(offload)
+    mechanisms = {MECHANISM: ServerMechanism(partial(ScramServer, MECHANISM, peers), 0)}
+    sasl = SaslDialect(_PeerDialect(broker), mechanisms, workers)
+    return Listener(
+        config.listeners[0].name,
+        TlsDialect(sasl, ServerTls(config, config.listeners[0]), broker, workers),
+        gate=ConnectionGate(config, timers, clock, HostNames(offload).resolve),
+        idle=IdleConnections(timers, clock, config.connections_max_idle_ms / 1000),
+        memory=RequestMemory(config, timers, clock),
+        offload=offload,
+        clock=clock,
+        sockets=SocketSettings(),
+    )
+
+
+class _PeerDialect(KafkaDialect):
+    def _attach_interceptors(self) -> None:
+        self.router.pipelined = PEER_APIS
+        self.router.admission.attach(_PeerRequests(self.router))
+
+
+class _PeerRequests(Interceptor):
+    """Admits only inter-broker requests, and runs those of a connection concurrently so that they share commits."""
+
+    def __init__(self, router: Router) -> None:
+        self._router = router
+        self._numbers = count()
+        self._connections: dict[RequestContext, int] = {}
+        self._latest: dict[tuple[str | None, int], int] = {}  # the newest connection, by broker and API
+
+    def on_connect(self, context: RequestContext) -> None:
+        context.authorizer = None
+        self._connections[context] = next(self._numbers)
+
+    def on_disconnect(self, context: RequestContext) -> None:
+        self._connections.pop(context, None)
+
+    def on_request(self, exchange: Exchange) -> HandlerResult:
+        header = exchange.header
+        number, link = self._connections.get(exchange.context, -1), (header.client_id, header.api_key)
+        # A marker from an abandoned connection could arrive after its retry, and end the producer's next transaction.
+        if header.api_key not in PEER_APIS or number < self._latest.get(link, 0):
+            raise CloseConnection
+        self._latest[link] = number
+        deferred = DeferredResponse()
+        exchange.context.broker.time_slices.run(
+            self._handle(exchange), partial(_complete, deferred), partial(_fail, exchange, deferred)
+        )
+        return deferred
+
+    def _handle(self, exchange: Exchange) -> Steps[Settled]:
+        leadership = exchange.context.broker.leadership
+        if leadership is not None and exchange.header.api_key != ApiKey.WRITE_TXN_MARKERS:  # which must stay in order
+            yield from leadership.catch_up()
+        return (yield from run_handler(exchange, self._router))
+
+
+def _complete(deferred: DeferredResponse, result: Settled) -> None:
+    assert not isinstance(result, DeferredResponse), "the handlers of inter-broker requests wait in steps"
+    deferred.complete(result)
+
+
+def _fail(exchange: Exchange, deferred: DeferredResponse, error: Exception) -> None:
+    _log.error("internal error in a request from another broker", exc_info=error)
+    exchange.closes_connection = True
+    deferred.complete(None)
