@@ -1,9 +1,7 @@
-"""File systems that go wrong where they are told to.
+"""A file system wrapper that injects I/O errors and power cuts.
 
-`FaultyFileSystem` passes every call on to another file system and counts those that change something. At a chosen one
-it ends: `PowerCut` comes out of that call, of an append any prefix was written, and nothing is done any more. What is
-left then is asked from the file system beneath. It may also fail a call with an errno, as full or broken disks do, once
-or from there on.
+`FaultyFileSystem` counts the calls that modify files. A chosen call raises `PowerCut`, possibly after a partial write,
+and so does every later one. The wrapped file system then shows what survived.
 """
 
 from __future__ import annotations
@@ -17,11 +15,16 @@ from ottla.storage.fs.files import File, FileSystem, Lock
 
 
 class PowerCut(BaseException):
-    """The end of everything, in the middle of a call. No `except Exception` may catch it."""
+    """The simulated machine lost power during a call. `except Exception` does not catch it."""
 
 
 class Faults:
-    """What goes wrong, and when. Calls are counted from 0."""
+    """The failure plan of a `FaultyFileSystem`.
+
+    Args:
+        random: Chooses the length of partial writes.
+        cut_at: The number of the modifying call, from 0, that loses power.
+    """
 
     __slots__ = ("calls", "cut_at", "error", "fails", "is_cut", "random")
 
@@ -29,14 +32,25 @@ class Faults:
         self.random = random
         self.calls = 0
         self.cut_at = cut_at
-        """The call that is the last one."""
         self.is_cut = False
         self.error = errno.EIO
         self.fails: Callable[[str, str], bool] | None = None
-        """Asked with the name of each call and its path: True makes it fail with `error`."""
+        """Called with each call's name and path. If it returns True, the call fails with the errno `error`."""
 
     def meet(self, call: str, path: str) -> bool:
-        """Count a call; True when it is the last one. Raises `OSError` and, behind the last one, `PowerCut`."""
+        """Count a modifying call.
+
+        Args:
+            call: The operation's name.
+            path: The file that it modifies.
+
+        Returns:
+            Whether power is lost during this call.
+
+        Raises:
+            OSError: `fails` selected the call.
+            PowerCut: Power was lost earlier.
+        """
         if self.is_cut:
             raise PowerCut
         self.check(call, path)
@@ -45,13 +59,21 @@ class Faults:
         return self.is_cut
 
     def check(self, call: str, path: str) -> None:
-        """Let a call that changes nothing fail, too. Raises `OSError`."""
+        """Apply `fails` without counting the call.
+
+        Args:
+            call: The operation's name.
+            path: The file that it uses.
+
+        Raises:
+            OSError: `fails` selected the call.
+        """
         if self.fails is not None and self.fails(call, path):
             raise OSError(self.error, os.strerror(self.error), path)
 
 
 class FaultyFile:
-    """A file whose changes are counted, and go wrong."""
+    """An open file of a `FaultyFileSystem`, with the methods of `storage.fs.files.File`."""
 
     __slots__ = ("_faults", "_file", "_path")
 
@@ -112,7 +134,12 @@ class FaultyFile:
 
 
 class FaultyFileSystem:
-    """A file system whose changes are counted, and go wrong."""
+    """A `storage.fs.files.FileSystem` that fails according to a plan.
+
+    Args:
+        files: The file system to wrap.
+        faults: The plan.
+    """
 
     __slots__ = ("_files", "faults")
 
@@ -136,7 +163,7 @@ class FaultyFileSystem:
         self._files.write(path, data)
 
     def replace(self, path: str, data: bytes, *, durable: bool = True) -> None:
-        """The steps of a replacement one by one, as each may be the last."""
+        """Replace a file in separate steps, so that each can fail."""
         temporary = path + ".tmp"
         self.remove(temporary)
         self.write(temporary, data)

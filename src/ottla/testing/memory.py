@@ -1,11 +1,8 @@
-"""`MemoryFileSystem`: files in memory that know what a power cut would leave of them.
+"""An in-memory file system that simulates crashes and power loss.
 
-Written data is in the page cache until its file is synced; a name (made, renamed, removed) is in the page cache until
-its directory is. `kill` gives the file system as another process would find it: everything that was written is there.
-`cut_power` gives one as the disk might have it: of what was not synced, any part, in any order. A file that was
-appended to may have any prefix of the new bytes, zeros in their place, or a hole of zeros before the last of them; one
-that was rewritten may have the old content, the new, or a part of it; of the names, any subset of the changes may have
-been made, but a rename is whole or not at all.
+Data is durable once its file is synced, and a name once its directory is. After a power cut, an unsynced append may be
+truncated, zero-filled or have a hole. A rewritten file may have its old, new or partial content. Any subset of the
+unsynced name changes survives, but each rename is atomic.
 """
 
 from __future__ import annotations
@@ -17,11 +14,13 @@ from random import Random
 
 from ottla.clock import Clock
 
+__all__ = ["MemoryFile", "MemoryFileSystem", "MemoryLock"]
+
 _DESCRIPTORS = 100_000
 
 
 class _Inode:
-    """A file's content, as it is and as it is surely on disk."""
+    """A file's current content and its durable content."""
 
     __slots__ = ("_unwritten", "data", "durable", "modified_ms")
 
@@ -30,13 +29,13 @@ class _Inode:
         self.durable = durable
         self.modified_ms = 0
         self._unwritten: list[slice] = []
-        """What the system takes for written, and is not on disk."""
+        """Ranges that a failed sync marked clean without writing them."""
 
     def sync(self) -> None:
         self.durable = self._as_written()
 
     def fail_sync(self) -> None:
-        """Forget that anything waits to be written, as Linux does after it has told of an error."""
+        """Mark dirty data as clean, as Linux does after reporting a write error."""
         begin = len(self.durable) if self.data.startswith(self.durable) else 0
         self._unwritten.append(slice(begin, len(self.data)))
 
@@ -65,23 +64,23 @@ class _Inode:
         data, durable = self._as_written(), self.durable
         if data == durable:
             return durable
-        if durable.startswith(data):  # it was shortened
+        if durable.startswith(data):  # truncated
             return dice.choice((durable, data))
         if not data.startswith(durable):
             return dice.choice((durable, data, data[: dice.randrange(len(data) + 1)], bytes(len(data))))
         unsynced = data[len(durable) :]
         kept = dice.choice((0, len(unsynced), dice.randrange(len(unsynced) + 1)))
         chosen = dice.random()
-        if chosen < 1 / 4:  # the size is there, the blocks are not
+        if chosen < 1 / 4:  # the size was updated, but the blocks were not written
             return durable + unsynced[:kept] + bytes(len(unsynced) - kept)
-        if chosen < 1 / 2:  # later blocks are there, an earlier one is not
+        if chosen < 1 / 2:  # blocks were written out of order
             hole = dice.randrange(len(unsynced) - kept + 1)
             return durable + unsynced[:kept] + bytes(hole) + unsynced[kept + hole :]
         return durable + unsynced[:kept]
 
 
 class _NameChange:
-    """One change of names that its directory has not been synced for. `inode` None: `path` is removed."""
+    """An unsynced change to a directory. An `inode` of None removes `path`."""
 
     __slots__ = ("inode", "path", "source")
 
@@ -92,7 +91,7 @@ class _NameChange:
 
     def apply(self, names: dict[str, _Inode]) -> None:
         if self.source is not None and names.pop(self.source, None) is None:
-            return  # the file was never there under its old name
+            return  # the creation of the source was lost
         if self.inode is None:
             names.pop(self.path, None)
         else:
@@ -100,7 +99,7 @@ class _NameChange:
 
 
 class MemoryFile:
-    """A `File` in memory."""
+    """An open file of a `MemoryFileSystem`, with the methods of `storage.fs.files.File`."""
 
     __slots__ = ("_clock", "_files", "_inode", "_path", "descriptor", "sync_descriptor")
 
@@ -141,7 +140,7 @@ class MemoryFile:
 
 
 class MemoryLock:
-    """A lock that lasts until its release."""
+    """A file lock of a `MemoryFileSystem`."""
 
     __slots__ = ("_held", "_path")
 
@@ -154,7 +153,11 @@ class MemoryLock:
 
 
 class MemoryFileSystem:
-    """A `storage.fs.files.FileSystem` in memory. Directories are durable at once: nothing here depends on theirs."""
+    """A `storage.fs.files.FileSystem` in memory. New directories are durable immediately.
+
+    Args:
+        clock: The source of modification times.
+    """
 
     __slots__ = ("_changes", "_clock", "_directories", "_durable_names", "_locks", "_names", "_opened", "sync_fails")
 
@@ -167,19 +170,30 @@ class MemoryFileSystem:
         self._locks: set[str] = set()
         self._opened = 0
         self.sync_fails: Callable[[str], bool] | None = None
-        """Asked with the path at each sync of a file: True makes it fail."""
+        """Called with the path at each file sync, which fails if it returns True."""
 
-    # ---- what a crash leaves
+    # ---- crashes
 
     def kill(self) -> MemoryFileSystem:
-        """Return what is there after the process has died: all of it."""
+        """Simulate a process crash.
+
+        Returns:
+            A file system with everything that was written, and no locks.
+        """
         found = self._successor(self._names)
         found._durable_names = dict(self._durable_names)
         found._changes = list(self._changes)
         return found
 
     def cut_power(self, dice: Random) -> MemoryFileSystem:
-        """Return what may be on the disk after a power cut."""
+        """Simulate a power cut.
+
+        Args:
+            dice: Chooses which unsynced changes survive.
+
+        Returns:
+            A file system with one possible outcome.
+        """
         names = dict(self._durable_names)
         for change in self._changes:
             if dice.random() < 1 / 2:
@@ -196,7 +210,7 @@ class MemoryFileSystem:
         found._directories = set(self._directories)
         return found
 
-    # ---- the calls of storage
+    # ---- the FileSystem interface
 
     def open(self, path: str, *, create: bool = False) -> MemoryFile:
         inode = self._names.get(path)
@@ -272,7 +286,7 @@ class MemoryFileSystem:
         self.sync_inode(path, self._inode(path))
 
     def sync_inode(self, path: str, inode: _Inode) -> None:
-        """Sync a file, or fail as a broken disk does: once, and what was not written then never will be."""
+        """Sync a file. If `sync_fails` selects it, raise `OSError` and never write its dirty data."""
         if self.sync_fails is not None and self.sync_fails(path):
             inode.fail_sync()
             raise OSError(errno.EIO, os.strerror(errno.EIO), path)
@@ -305,7 +319,7 @@ class MemoryFileSystem:
     def volume_bytes(self, path: str) -> tuple[int, int]:
         return -1, -1
 
-    # ---- inside
+    # ---- helpers
 
     def _inode(self, path: str) -> _Inode:
         inode = self._names.get(path)
@@ -325,7 +339,7 @@ class MemoryFileSystem:
             raise _missing(path)
 
     def _rename_directory(self, source: str, target: str) -> None:
-        """Move a whole directory, durably: its files keep what is and is not synced of them."""
+        """Rename a directory durably, preserving the sync state of its files."""
         for names in (self._names, self._durable_names):
             for name in self._below(source, names):
                 names[target + name[len(source) :]] = names.pop(name)
