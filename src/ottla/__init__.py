@@ -2,6 +2,8 @@
 
 Names of the package root are imported when they are first used, so that `import ottla` costs nothing. Nothing inside
 the package imports them from here.
+
+PYTEST_DONT_REWRITE: this marker stops pytest from warning if the package is imported before its plugin is loaded.
 """
 
 from __future__ import annotations

@@ -533,6 +533,10 @@ class Broker:
         """Return the reads of a long plan whose wait has ended."""
         return self._fetch_reader.read_in_steps(plan)
 
+    def finish_fetches(self) -> None:
+        """Respond to every waiting fetch with what is available now."""
+        self._purgatory.finish_all()
+
     def _limit(self, plan: FetchPlan) -> None:
         plan.max_bytes = min(plan.max_bytes, self._fetch_max_bytes)
         plan.min_bytes = min(plan.min_bytes, plan.max_bytes)

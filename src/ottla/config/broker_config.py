@@ -81,7 +81,7 @@ def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
     for variable, value in environment.items():
         if variable.startswith(ENVIRONMENT_PREFIX):
             name = re.sub("_{1,3}", _setting_mark, variable.removeprefix(ENVIRONMENT_PREFIX).lower())
-            if _is_known(name):
+            if is_known_setting(name):
                 properties[name] = value
     return properties
 
@@ -147,7 +147,7 @@ class BrokerConfig:
         values = {
             name: setting.parse(text) for name, text in raw.items() if (setting := broker_setting(name)) is not None
         }
-        warnings = [_unknown(name) for name in properties if not _is_known(name)]
+        warnings = [_unknown(name) for name in properties if not is_known_setting(name)]
         config = cls(raw, values, warnings)
         config._parse_listeners()
         warnings += _without_effect(properties, config.listeners) + config._values_without_effect()
@@ -451,7 +451,8 @@ def _with_one_node_id(properties: Mapping[str, str]) -> dict[str, str]:
     return raw
 
 
-def _is_known(name: str) -> bool:
+def is_known_setting(name: str) -> bool:
+    """Whether `name` is a broker setting, even one that is unsupported."""
     return name in REFUSED or name.startswith("config.providers.") or broker_setting(name) is not None
 
 

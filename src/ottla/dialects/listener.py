@@ -212,9 +212,13 @@ class Listener:
         try:
             await asyncio.wait_for(self._all_closed.wait(), seconds)
         except TimeoutError:
-            for stream in list(self._connections):
-                stream.abort()
-            await self._all_closed.wait()
+            await self.abort()
+
+    async def abort(self) -> None:
+        """Close all connections without sending their pending responses."""
+        for stream in list(self._connections):
+            stream.abort()
+        await self._all_closed.wait()
 
     def begin(self, stream: Stream, peer: Peer) -> None:
         """Start serving an admitted connection."""

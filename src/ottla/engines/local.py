@@ -130,12 +130,24 @@ class LocalEngine:
     def jafka_logs(self) -> ByteLogs:
         return self._log.formats.jafka
 
+    def run_maintenance(self) -> None:
+        """Start retention and compaction ahead of their schedule."""
+        self._log.run_maintenance()
+
+    async def wait_until_idle(self) -> None:
+        """Wait until no flush or background task is pending."""
+        idle = asyncio.Event()
+        self._log.when_idle(idle.set)
+        await idle.wait()
+
+    def abandon(self) -> None:
+        """Make `close` release the directories without writing anything, as a crash does."""
+        self._is_recovered = False
+
     async def close(self) -> None:
         if self._is_recovered:
             self._log.prepare_close()
-            idle = asyncio.Event()
-            self._log.when_idle(idle.set)
-            await idle.wait()
+            await self.wait_until_idle()
         if self._is_recovered and not self._is_read_only:
             self._log.close(self._metadata.broker_epoch)
         else:

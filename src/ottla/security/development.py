@@ -41,13 +41,16 @@ class DevelopmentSetup:
     librdkafka: dict[str, str] = field(repr=False)
 
 
-def create_setup(directory: str | os.PathLike[str], hosts: Sequence[str] = (), port: int = 9092) -> DevelopmentSetup:
+def create_setup(
+    directory: str | os.PathLike[str], hosts: Sequence[str] = (), port: int = 9092, *, password: str | None = None
+) -> DevelopmentSetup:
     """Write the files of a secured broker and its clients. Only `ca.pem` is readable by other users.
 
     Args:
         directory: Where to write. It is created if necessary.
         hosts: Names or addresses of the broker, the first of which is advertised. Without any it binds to loopback.
         port: The SASL_SSL port. Mutual TLS uses the next one; 0 selects free ports for both.
+        password: The password of `admin`, in letters and digits. Random by default.
 
     Raises:
         OSError: A file exists already, or cannot be written.
@@ -60,7 +63,7 @@ def create_setup(directory: str | os.PathLike[str], hosts: Sequence[str] = (), p
     host = hosts[0] if hosts else "127.0.0.1"
     listeners = [Listener("SASL_SSL", host, port, "SASL_SSL"), Listener("SSL", host, port and port + 1, "SSL")]
     sasl_address, tls_address = (str(listener).partition("://")[2] for listener in listeners)
-    authority, password = create_authority(), secrets.token_hex(16)
+    authority, password = create_authority(), password or secrets.token_hex(16)
     trust = _store("truststore", root / "ca.pem")
     server = _server_properties(listeners, password) | _store("keystore", root / "broker.pem") | trust
     login = {"bootstrap.servers": sasl_address, "security.protocol": "SASL_SSL", "sasl.mechanism": MECHANISM}

@@ -120,6 +120,11 @@ class LogMaintenance:
         if self._scheduler is not None:
             self._scheduler.change_interval(CLEANER_TASK, _cleaning_interval_ms(settings))
 
+    def run_now(self) -> None:
+        """Start all periodic tasks immediately."""
+        if self._scheduler is not None:
+            self._scheduler.run_all()
+
     def stop(self) -> None:
         """Start no more tasks."""
         self._logs.cancel_deferred()

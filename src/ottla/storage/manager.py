@@ -174,6 +174,10 @@ class LogManager:
         self._moves.start(timers, settings, self._futures)
         self._futures = []
 
+    def run_maintenance(self) -> None:
+        """Start retention, compaction and the other periodic tasks ahead of their schedule."""
+        self._maintenance.run_now()
+
     def configure_maintenance(self, settings: BrokerConfig) -> None:
         """Apply changed broker settings."""
         for directory in self.directories:

@@ -84,6 +84,12 @@ class Scheduler:
         if self._is_running:
             self._arm()
 
+    def run_all(self) -> None:
+        """Run every task that is not suspended, ahead of its schedule."""
+        for task in self._tasks.values():
+            if self._is_running and task.due is not None:
+                task.run()
+
     def _arm(self) -> None:
         deadlines = [task.due for task in self._tasks.values() if task.due is not None]
         removal = self._next_removal()

@@ -147,6 +147,10 @@ class FetchSessions:
     def __len__(self) -> int:
         return len(self._sessions)
 
+    def find(self, session_id: int) -> FetchSession | None:
+        """Return a session without counting it as used."""
+        return self._sessions.get(session_id)
+
     def resume(
         self,
         session_id: int,

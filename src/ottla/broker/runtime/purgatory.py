@@ -105,6 +105,11 @@ class Purgatory(Generic[K]):
         finally:
             self._is_waking = False
 
+    def finish_all(self) -> None:
+        """End every current wait, as if its deadline had passed."""
+        for waiting in [waiting for waitings in self._by_key.values() for waiting in waitings]:
+            waiting.finish_now()
+
     def _check_waiters(self, key: K) -> None:
         for waiting in list(self._by_key.get(key, ())):
             if waiting.waiter is not None and waiting.waiter.is_done(key):
