@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import click
@@ -96,7 +97,8 @@ async def _reported_failure(socket: str) -> KafkaError | None:
 
 
 async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError | None:
-    admin = Admin(bootstrap, cluster=cluster_settings(patience_ms=int(timeout_seconds * 1000)))
+    settings = cluster_settings(patience_ms=int(timeout_seconds * 1000))
+    admin = Admin(bootstrap, cluster=replace(settings, api_timeout_ms=0))  # retries would hide the cause in a timeout
     try:
         await admin.start()
         probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
