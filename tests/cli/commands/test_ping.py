@@ -23,7 +23,7 @@ def test_an_address_that_is_advertised_and_leads_nowhere_is_named(capsys: pytest
         out, err = capsys.readouterr()
         assert out.startswith(f"{running.address} responds")
         assert err == (
-            "ottla: a broker there advertises 127.0.0.1:1, which cannot be reached from here (connection refused): "
+            "ottla: a broker advertises 127.0.0.1:1, which cannot be reached from here (connection refused): "
             "clients will fail; see advertised.listeners\n"
         )
 

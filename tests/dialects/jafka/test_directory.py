@@ -127,7 +127,7 @@ def test_a_topic_that_cannot_be_named_so_here_is_told(directory: Path) -> None:
 
 def test_a_directory_with_logs_of_both_kinds_that_belongs_to_nobody_is_left_alone(directory: Path) -> None:
     (directory / "t-0" / f"{0:020d}.log").touch()
-    with pytest.raises(StartError, match=r"meta\.properties is gone"):
+    with pytest.raises(StartError, match=r"meta\.properties is missing"):
         serve(directory, says_the_same)
 
 

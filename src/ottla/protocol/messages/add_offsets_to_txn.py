@@ -17,7 +17,7 @@ class AddOffsetsToTxnRequest(Message, key=25, versions="0-4", flexible="3+"):
 
 
 class AddOffsetsToTxnResponse(Message, key=25, versions="0-4", flexible="3+"):
-    """The result."""
+    """The error code of the operation."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -23,7 +23,7 @@ class AddRaftVoterRequest(Message, key=80, versions="0-1", flexible="0+"):
 
 
 class AddRaftVoterResponse(Message, key=80, versions="0-1", flexible="0+"):
-    """The result."""
+    """The error code of the operation."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

@@ -14,7 +14,7 @@ class RemoveRaftVoterRequest(Message, key=81, versions="0", flexible="0+"):
 
 
 class RemoveRaftVoterResponse(Message, key=81, versions="0", flexible="0+"):
-    """The result."""
+    """The error code of the operation."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

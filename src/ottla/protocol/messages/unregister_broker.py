@@ -12,7 +12,7 @@ class UnregisterBrokerRequest(Message, key=64, versions="0", flexible="0+"):
 
 
 class UnregisterBrokerResponse(Message, key=64, versions="0", flexible="0+"):
-    """The result."""
+    """The error code of the operation."""
 
     throttle_time_ms: int = int32()
     error_code: int = int16()

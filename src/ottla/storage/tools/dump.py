@@ -54,7 +54,7 @@ def dump_file(filesystem: FileSystem, path: str, read_record: RecordReader | Non
         for line in filesystem.read(path).decode("utf-8", "replace").splitlines():
             yield {"line": line}
     else:
-        raise NothingToShow(f"{path} is not a log, index, snapshot or checkpoint file")
+        raise NothingToShow(f"{name} is not a log, index, snapshot or checkpoint file")
 
 
 # ---- logs
