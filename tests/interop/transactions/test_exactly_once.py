@@ -35,7 +35,7 @@ def command(name, address, folder):
     if name in ("java", "streams"):
         return java(OUR_CLASS_PATH, "ExactlyOnce", address, name, str(folder))
     if name == "franz":
-        return [ROOT / ".cache/interop/franz-transactions", address, "copy", name]
+        return [ROOT / ".cache/interop/franz-transactions", address, name]
     python = ROOT / ".cache/interop/quix/bin/python" if name == "quix" else sys.executable
     return [python, Path(__file__).with_name("applications.py"), address, name, folder]
 
