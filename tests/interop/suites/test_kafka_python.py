@@ -1,6 +1,6 @@
 """kafka-python's integration tests of consumers, groups, admin and producers.
 
-Left out are those that start brokers of their own (SASL, TLS) and those of transactions, which Ottla does not serve.
+Left out are those that start brokers of their own (SASL, TLS) and those of transactions.
 """
 
 from __future__ import annotations
