@@ -1,1 +1,52 @@
-"""What our users and we test with: a broker in the test process, a clock that is moved by hand."""
+"""A real broker inside the test process, with fault injection and a clock that can jump.
+
+With pytest, use the `ottla_broker` fixture. Elsewhere, `EmbeddedBroker` is a context manager:
+
+    with EmbeddedBroker() as broker:
+        run_my_app(broker.address)
+        records = broker.wait_for_records("receipts", 1)
+
+Names are imported lazily, because pytest imports this package in every run.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ottla.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from ottla.testing.clock import ManualClock
+    from ottla.testing.cluster import RunningBroker, broker_in_thread, running_broker
+    from ottla.testing.embedded import EmbeddedBroker
+    from ottla.testing.faults.fault import Fault
+    from ottla.testing.injector import FaultInjector
+    from ottla.testing.snapshot import Snapshot
+    from ottla.testing.waiting import WaitTimeout
+
+__all__ = [
+    "EmbeddedBroker",
+    "Fault",
+    "FaultInjector",
+    "ManualClock",
+    "RunningBroker",
+    "Snapshot",
+    "WaitTimeout",
+    "broker_in_thread",
+    "running_broker",
+]
+
+__getattr__ = lazy_exports(
+    __name__,
+    {
+        "EmbeddedBroker": "embedded",
+        "Fault": "faults.fault",
+        "FaultInjector": "injector",
+        "ManualClock": "clock",
+        "RunningBroker": "cluster",
+        "Snapshot": "snapshot",
+        "WaitTimeout": "waiting",
+        "broker_in_thread": "cluster",
+        "running_broker": "cluster",
+    },
+)

@@ -1,35 +1,57 @@
-"""`ManualClock`: time moves when the test says so."""
+"""A clock that only the test moves."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from ottla.clock import SystemClock
+
+__all__ = ["START_WALL_MS", "ManualClock"]
+
 START_WALL_MS: Final = 1_750_000_000_000
-"""2025-06-15; the same instant that the reference batches use for now."""
+"""A fixed start time, 2025-06-15, for tests that need reproducible timestamps."""
 
 
 class ManualClock:
-    """A `Clock` that stands still between calls of `advance`. Both of its scales move together."""
+    """A `Clock` that stands still between calls of `advance`.
+
+    Args:
+        wall_ms: The start time in epoch milliseconds. The default is now, so that clients' timestamps are valid.
+        monotonic: The first value of the monotonic clock, in seconds.
+    """
 
     __slots__ = ("_monotonic", "_wall_ms")
 
-    def __init__(self, wall_ms: int = START_WALL_MS, monotonic: float = 0.0) -> None:
-        self._wall_ms = float(wall_ms)
+    def __init__(self, wall_ms: int | None = None, monotonic: float = 0.0) -> None:
+        self._wall_ms = float(SystemClock().wall_ms() if wall_ms is None else wall_ms)
         self._monotonic = monotonic
 
     def wall_ms(self) -> int:
+        """Return the time in epoch milliseconds."""
         return int(self._wall_ms)
 
     def monotonic(self) -> float:
+        """Return the monotonic time in seconds."""
         return self._monotonic
 
     def advance(self, seconds: float) -> None:
-        """Move both scales forward. Raises `ValueError` for a negative step; `set_wall_ms` is for clocks that jump."""
+        """Move the wall clock and the monotonic clock forward.
+
+        Args:
+            seconds: How far to move them.
+
+        Raises:
+            ValueError: `seconds` is negative.
+        """
         if seconds < 0:
             raise ValueError(f"time does not go back: advance({seconds})")
         self._monotonic += seconds
         self._wall_ms += seconds * 1000
 
     def set_wall_ms(self, wall_ms: int) -> None:
-        """Set the wall clock alone, as an administrator or NTP does: it may go back, `monotonic` does not."""
+        """Set only the wall clock, as NTP does.
+
+        Args:
+            wall_ms: The new time in epoch milliseconds, which may be earlier.
+        """
         self._wall_ms = float(wall_ms)

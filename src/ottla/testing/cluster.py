@@ -1,71 +1,87 @@
-"""A whole broker in this process: on a free port, in a directory of its own, gone at the end.
-
-    async with running_broker() as running:
-        await client.connect(running.address)
-
-    with broker_in_thread() as running:
-        producer = Producer({"bootstrap.servers": running.address})
-
-What was acknowledged is in the page cache and not waited for on the disk (`ottla.flush.policy=os`), which is what a
-test wants; any setting can be given. With a `ManualClock` time stands still until `advance` moves it.
-"""
+"""A bare in-process broker with Kafka's defaults. `EmbeddedBroker` adds helpers, faults and faster groups."""
 
 from __future__ import annotations
 
-import asyncio
 import tempfile
-import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.clock import Clock
-from ottla.config.broker_config import BrokerConfig
 from ottla.server import Server
+from ottla.testing.arguments import parse_config, to_properties
 from ottla.testing.clock import ManualClock
+from ottla.testing.loop_thread import BrokerThread
+
+__all__ = ["TEST_SETTINGS", "RunningBroker", "broker_in_thread", "running_broker"]
 
 TEST_SETTINGS: Final[Mapping[str, str]] = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
     "ottla.flush.policy": "os",
 }
-STOP_SECONDS: Final = 10.0
+"""The defaults of every test broker: a free loopback port, and no waiting for the disk."""
 
 
 class RunningBroker:
-    """A broker that serves."""
+    """A broker started by `running_broker` or `broker_in_thread`.
+
+    Attributes:
+        server: The server. Use it only on the broker's event loop.
+        directory: The first log directory.
+    """
 
     __slots__ = ("_clock", "directory", "server")
 
     def __init__(self, server: Server, directory: str, clock: Clock | None) -> None:
         self.server = server
         self.directory = directory
-        """Its first log directory."""
         self._clock = clock
 
     @property
     def address(self) -> str:
-        """`host:port` for bootstrap.servers."""
+        """The `host:port` for `bootstrap.servers`."""
         return self.server.address
 
     @property
     def broker(self) -> Broker:
+        """The broker's state. Use it only on the broker's event loop."""
         return self.server.broker
 
     def advance(self, seconds: float) -> None:
-        """Move a manual clock and run what falls due. Call it on the broker's loop."""
-        assert isinstance(self._clock, ManualClock), "only a manual clock can be moved"
+        """Move the `ManualClock` and run the timers that fall due. Call it on the broker's event loop.
+
+        Args:
+            seconds: How far to move the clock.
+
+        Raises:
+            AssertionError: The broker has no `ManualClock`.
+            ValueError: `seconds` is negative.
+        """
+        assert isinstance(self._clock, ManualClock), "only a manual clock can be moved; pass one or use EmbeddedBroker"
         self._clock.advance(seconds)
         self.server.timers.run_due(self._clock.monotonic())
 
 
 @asynccontextmanager
 async def running_broker(
-    settings: Mapping[str, str] | None = None, *, clock: Clock | None = None
+    settings: Mapping[str, object] | None = None, *, clock: Clock | None = None
 ) -> AsyncIterator[RunningBroker]:
-    """Run a broker on this loop. `settings` come on top of `TEST_SETTINGS`; without `log.dirs` data is temporary."""
-    with _log_dirs(settings) as properties:
-        server = Server(BrokerConfig.from_properties(properties), clock=clock)
+    """Run a broker on the current event loop.
+
+    Args:
+        settings: Broker settings that override `TEST_SETTINGS`. Without `log.dirs`, the data is temporary.
+        clock: The broker's clock; the system's by default.
+
+    Yields:
+        The broker, ready for clients.
+
+    Raises:
+        ConfigError: A setting is invalid or misspelt.
+        StartError: A port or directory cannot be used.
+    """
+    with _properties(settings or {}) as properties:
+        server = Server(parse_config(properties, allows_foreign=True), clock=clock)
         await server.start()
         try:
             yield RunningBroker(server, server.config.log_dirs[0], clock)
@@ -73,63 +89,35 @@ async def running_broker(
             await server.stop()
 
 
-class _BrokerThread(threading.Thread):
-    """Runs a broker on a loop of its own until it is told to finish."""
+@contextmanager
+def broker_in_thread(settings: Mapping[str, object] | None = None) -> Iterator[RunningBroker]:
+    """Run a broker on its own thread, for synchronous tests and clients.
 
-    def __init__(self, settings: Mapping[str, str] | None) -> None:
-        super().__init__(name="ottla-broker", daemon=True)
-        self.running: RunningBroker | None = None
-        self.failure: BaseException | None = None
-        self.is_decided = threading.Event()
-        """Set once the broker serves or has failed to."""
-        self._settings = settings
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._finished: asyncio.Event | None = None
+    Args:
+        settings: As for `running_broker`.
 
-    def run(self) -> None:
+    Yields:
+        The broker, ready for clients.
+
+    Raises:
+        RuntimeError: The broker did not start. The original error is its cause.
+    """
+    with closing(BrokerThread()) as thread:
+        stack = AsyncExitStack()
         try:
-            asyncio.run(self._serve())
-        except BaseException as failure:
-            self.failure = failure
+            running = thread.run(stack.enter_async_context(running_broker(settings)))
+        except Exception as error:
+            raise RuntimeError(f"the broker did not start: {error}") from error
+        try:
+            yield running
         finally:
-            self.is_decided.set()
-
-    def finish(self) -> None:
-        """Stop the broker in order and wait for it. Raises what ended it, if that was something else."""
-        if self._loop is not None and self._finished is not None and self.is_alive():
-            self._loop.call_soon_threadsafe(self._finished.set)
-        self.join(STOP_SECONDS)
-        if self.failure is not None:
-            raise self.failure
-
-    async def _serve(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._finished = asyncio.Event()
-        async with running_broker(self._settings) as running:
-            self.running = running
-            self.is_decided.set()
-            await self._finished.wait()
+            thread.run(stack.aclose())
 
 
 @contextmanager
-def broker_in_thread(settings: Mapping[str, str] | None = None) -> Iterator[RunningBroker]:
-    """Run a broker on a thread of its own, for tests and clients that are not asynchronous."""
-    thread = _BrokerThread(settings)
-    thread.start()
-    thread.is_decided.wait()
-    if thread.running is None:
-        thread.join()
-        raise RuntimeError("the broker did not start") from thread.failure
-    try:
-        yield thread.running
-    finally:
-        thread.finish()
-
-
-@contextmanager
-def _log_dirs(settings: Mapping[str, str] | None) -> Iterator[dict[str, str]]:
-    """The settings of a test broker, with a directory that is removed at the end unless one was given."""
-    properties = {**TEST_SETTINGS, **(settings or {})}
+def _properties(settings: Mapping[str, object]) -> Iterator[dict[str, str]]:
+    """Add the defaults, and a temporary log directory unless one is given."""
+    properties = to_properties({**TEST_SETTINGS, **settings})
     if "log.dirs" in properties or "log.dir" in properties:
         yield properties
         return

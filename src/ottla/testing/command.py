@@ -1,0 +1,145 @@
+"""`ottla run`: run a command in any language against a temporary broker."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import click
+
+from ottla.cli.common.log_format import LogLines
+from ottla.cli.common.options import examples
+from ottla.cli.common.output import say_error
+from ottla.cli.common.signals import SIGNAL_EXIT_BASE
+from ottla.config.properties import format_properties
+from ottla.config.values import ConfigError
+from ottla.errors import KafkaError
+
+if TYPE_CHECKING:
+    from ottla.testing.embedded import EmbeddedBroker
+
+ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
+FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
+NOT_EXECUTABLE: Final = 126
+NOT_FOUND: Final = 127
+
+
+@click.command(
+    context_settings={"allow_interspersed_args": False},
+    epilog=examples("ottla run --topic orders:3 --env BROKERS -- printenv BROKERS"),
+)
+@click.option("-t", "--topic", "topics", multiple=True, metavar="NAME[:PARTITIONS]", help="Create a topic first.")
+@click.option("-o", "--override", "overrides", multiple=True, metavar="KEY=VALUE", help="Set a broker setting.")
+@click.option("-e", "--env", "variables", multiple=True, metavar="NAME", help="Export the address under this name too.")
+@click.option("--secure", is_flag=True, help="Require TLS and SASL, with generated credentials.")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+def run(
+    topics: Sequence[str], overrides: Sequence[str], variables: Sequence[str], secure: bool, command: Sequence[str]
+) -> None:
+    """Run COMMAND with a temporary broker, and exit with its exit code.
+
+    The address is in OTTLA_BOOTSTRAP and KAFKA_BOOTSTRAP_SERVERS. OTTLA_JAVA_CONFIG and OTTLA_LIBRDKAFKA_CONFIG name
+    files of client properties. Signals are passed on, and the broker runs until COMMAND has exited.
+    """
+    from ottla.config.broker_config import parse_overrides
+    from ottla.server import StartError
+    from ottla.testing.embedded import EmbeddedBroker
+
+    for name in variables:
+        if not name or "=" in name:
+            raise click.BadParameter(f"{name!r} is not a variable name", param_hint="--env")
+    with _Child() as child, ExitStack() as stack:
+        _log_warnings(stack)
+        try:
+            broker = stack.enter_context(EmbeddedBroker(parse_overrides(overrides), secure=secure))
+            for topic in topics:
+                broker.create_topic(*_parse_topic(topic))
+        except (ConfigError, KafkaError) as error:
+            raise click.UsageError(str(error)) from None
+        except StartError as error:
+            raise click.ClickException(str(error)) from None
+        directory = Path(stack.enter_context(TemporaryDirectory(prefix="ottla-run-")))
+        code = child.run(command, _environment(broker, variables, directory))
+    raise click.exceptions.Exit(code)
+
+
+def _log_warnings(stack: ExitStack) -> None:
+    logger, handler = logging.getLogger("ottla"), logging.StreamHandler()
+    handler.setFormatter(LogLines())
+    logger.addHandler(handler)
+    stack.callback(logger.removeHandler, handler)
+
+
+def _parse_topic(text: str) -> tuple[str, int | None]:
+    name, colon, count = text.partition(":")
+    try:
+        return name, int(count) if colon else None
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not of the form NAME[:PARTITIONS]", param_hint="--topic") from None
+
+
+def _environment(broker: EmbeddedBroker, variables: Sequence[str], directory: Path) -> dict[str, str]:
+    """Write the client properties files, and return the command's environment."""
+    java, librdkafka = directory / "java.properties", directory / "librdkafka.properties"
+    java.write_text(format_properties(broker.client_config("java")), encoding="utf-8")
+    lines = (f"{name}={value}\n" for name, value in broker.client_config("librdkafka").items())
+    librdkafka.write_text("".join(lines), encoding="utf-8")
+    environment = {**os.environ, "OTTLA_JAVA_CONFIG": str(java), "OTTLA_LIBRDKAFKA_CONFIG": str(librdkafka)}
+    environment.pop("OTTLA_PROFILE", None)  # it describes another cluster
+    return environment | dict.fromkeys((*ADDRESS_VARIABLES, *variables), broker.address)
+
+
+class _Child:
+    """The command's process. Within the context, signals go to it and cannot interrupt the broker's cleanup."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+        self._early_signal = 0
+        self._handlers: dict[int, Any] = {}
+
+    def __enter__(self) -> Self:
+        for number in signal.Signals:
+            if number.name in FORWARDED_SIGNALS and signal.getsignal(number) is not signal.SIG_IGN:  # respect nohup
+                self._handlers[number] = signal.signal(number, self._forward)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+
+    def run(self, command: Sequence[str], environment: Mapping[str, str]) -> int:
+        """Run the command and return its exit code, as a shell reports it."""
+        if self._early_signal:
+            return SIGNAL_EXIT_BASE + self._early_signal
+        try:
+            # Descriptors from the shell are passed on; the broker's own are not inheritable.
+            self._process = subprocess.Popen(command, env=environment, close_fds=False)
+        except OSError as error:
+            say_error(f"cannot run {command[0]!r}: {error.strerror}")
+            return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        if self._early_signal:
+            self._process.send_signal(self._early_signal)
+        code = self._process.wait()
+        return code if code >= 0 else SIGNAL_EXIT_BASE - code
+
+    def _forward(self, number: int, frame: object) -> None:
+        if self._process is None:
+            self._early_signal = number
+        elif number not in (signal.SIGINT, signal.SIGQUIT) or not _is_in_foreground():
+            self._process.send_signal(number)
+
+
+def _is_in_foreground() -> bool:
+    """Whether a terminal sends Ctrl-C to the command itself. A second one would make many programs skip cleanup."""
+    try:
+        with open(os.ctermid(), "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False

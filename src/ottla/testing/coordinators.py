@@ -1,0 +1,104 @@
+"""Direct access to a broker's groups and transactions, on its event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from ottla.broker.broker import Broker
+from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
+from ottla.broker.groups.group import Group, GroupType
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import Promise
+from ottla.errors import ConcurrentTransactions, GroupIdNotFound, TransactionalIdNotFound, UnknownMemberId
+from ottla.model import IsolationLevel, TopicPartition
+from ottla.testing.arguments import unknown
+from ottla.testing.topics import get_partitions, read_partition, user_topics
+
+FENCE_ATTEMPTS: Final = 500
+FENCE_BACKOFF_SECONDS: Final = 0.002
+
+
+def get_group(broker: Broker, group_id: str) -> Group:
+    """Return a group, or raise `GroupIdNotFound` with the nearest id."""
+    groups = {group.group_id: group for group in broker.groups.groups()}
+    if group_id not in groups:
+        raise GroupIdNotFound(unknown("group", group_id, groups))
+    return groups[group_id]
+
+
+def members_of(group: Group) -> dict[str, str]:
+    """Return the client id of each member id."""
+    members: Mapping[str, Any] = getattr(group, "members", {})
+    return {member_id: member.client_id for member_id, member in members.items()}
+
+
+def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPartition, int]:
+    """Count the records after a group's offsets. Subtracting offsets would count transaction markers as lag."""
+    group = get_group(broker, group_id)
+    if group.group_type is GroupType.SHARE:
+        raise ValueError(f"{group_id!r} is a share group, which commits no offsets; wait for its output instead")
+    committed = broker.groups.committed_offsets(group_id)
+    topics = [
+        name
+        for name in user_topics(broker)
+        if name in committed or (not group.is_empty and group.is_subscribed_to(name))
+    ]
+    lags = {}
+    for name in topics if topic is None else [topic]:
+        for number, partition in enumerate(get_partitions(broker, name)):
+            position = committed.get(name, {}).get(number)
+            records = read_partition(
+                partition, 0 if position is None else position.offset, IsolationLevel.READ_COMMITTED
+            )
+            lags[partition.topic_partition] = sum(1 for _ in records)
+    return lags
+
+
+def describe_group(broker: Broker, group: Group) -> str:
+    """Return one line with a group's state, members and lag."""
+    line = f"{group.group_id!r}: {group.state_name}, clients {sorted(members_of(group).values())}"
+    if group.group_type is GroupType.SHARE:
+        return line
+    return f"{line}, {describe_lag(lag(broker, group.group_id))}"
+
+
+def describe_lag(lags: Mapping[TopicPartition, int]) -> str:
+    if not lags:
+        return "no subscribed topic and no committed offset"
+    behind = ", ".join(f"{partition}: {count}" for partition, count in lags.items() if count)
+    return f"lag {sum(lags.values())}" + (f" ({behind})" if behind else "")
+
+
+def expel(broker: Broker, group_id: str, member_id: str | None, client_id: str | None) -> Steps[list[str]]:
+    """Remove the matching members and return their ids."""
+    group = get_group(broker, group_id)
+    if group.group_type not in (GroupType.CLASSIC, GroupType.CONSUMER):
+        raise ValueError(f"{group_id!r} is a {group.group_type} group; use advance() to expire its members")
+    members = members_of(group)
+    chosen = [
+        member for member, client in members.items() if member_id in (None, member) and client_id in (None, client)
+    ]
+    if not chosen:
+        raise UnknownMemberId(f"no member of group {group_id!r} matches; its member and client ids are {members}")
+    outcomes: Promise[list[LeaveOutcome]] = Promise()
+    broker.groups.leave(group_id, [LeavingMember(member, None) for member in chosen], outcomes.resolve)
+    for outcome in (yield from outcomes.wait()):
+        if outcome.error is not None:
+            raise outcome.error
+    return chosen
+
+
+def fence(broker: Broker, transactional_id: str) -> Steps[None]:
+    """Take over a transactional id, as a new instance of the application would."""
+    coordinator = broker.transactions
+    known = yield from coordinator.select(lambda *_: True)
+    if transactional_id not in known:
+        raise TransactionalIdNotFound(unknown("transactional id", transactional_id, known))
+    for _ in range(FENCE_ATTEMPTS):
+        with suppress(ConcurrentTransactions):
+            yield from coordinator.init_producer(transactional_id, known[transactional_id].timeout_ms, None)
+            return
+        yield from Promise[None]().wait_until(broker.timers, broker.clock.monotonic() + FENCE_BACKOFF_SECONDS, None)
+    raise ConcurrentTransactions(f"the open transaction of {transactional_id!r} could not be aborted")

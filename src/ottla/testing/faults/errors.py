@@ -1,0 +1,159 @@
+"""Puts an injected error where a real broker would report it, and lets the rest of the request succeed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from functools import partial
+from typing import Any, Final
+
+from ottla.broker.broker import Broker
+from ottla.broker.fetch.plan import NOT_SENT
+from ottla.broker.partition import unknown_read
+from ottla.dialects.kafka.admission import Exchange
+from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
+from ottla.errors import (
+    FetchSessionIdNotFound,
+    FetchSessionTopicIdError,
+    InvalidFetchSessionEpoch,
+    KafkaError,
+    LeaderNotAvailable,
+    RebootstrapRequired,
+)
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import decode, encode
+from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
+from ottla.protocol.schema import Message
+from ottla.testing.faults.targets import (
+    EVERYTHING,
+    TOPIC_ARRAYS,
+    Selector,
+    arrays,
+    partition_array,
+    partition_of,
+    topic_of,
+)
+
+Patch = Callable[[Any], None]
+"""Changes a handler's response in place."""
+
+_REQUEST_ERRORS: Final = (
+    FetchSessionIdNotFound,
+    FetchSessionTopicIdError,
+    InvalidFetchSessionEpoch,
+    RebootstrapRequired,
+)
+"""The errors that Fetch and Metadata report at the top level."""
+_DIVISIBLE: Final = frozenset(
+    {
+        ApiKey.PRODUCE,
+        ApiKey.LIST_OFFSETS,
+        ApiKey.OFFSET_COMMIT,
+        ApiKey.TXN_OFFSET_COMMIT,
+        ApiKey.CREATE_TOPICS,
+        ApiKey.DELETE_TOPICS,
+        ApiKey.CREATE_PARTITIONS,
+        ApiKey.DELETE_RECORDS,
+        ApiKey.OFFSET_FOR_LEADER_EPOCH,
+        ApiKey.DESCRIBE_CONFIGS,
+        ApiKey.ALTER_CONFIGS,
+        ApiKey.INCREMENTAL_ALTER_CONFIGS,
+        ApiKey.DESCRIBE_PRODUCERS,
+    }
+)
+"""APIs whose topics and partitions succeed or fail independently."""
+
+
+def needs_target(request: Message, error: KafkaError) -> bool:
+    """Whether the handler must run and the error replaces its results, so that there must be one to replace."""
+    return isinstance(request, FetchRequest | MetadataRequest) and not isinstance(error, _REQUEST_ERRORS)
+
+
+def inject(exchange: Exchange, request: Message, selector: Selector, error: KafkaError) -> Message | Patch | None:
+    """Fail the selected part of a request, which may be modified.
+
+    Returns the complete response, or a patch for the handler's, or None if the request gets no response.
+    """
+    broker, version = exchange.context.broker, exchange.header.api_version
+    if needs_target(request, error):
+        if not isinstance(request, FetchRequest):
+            return partial(_fail_metadata, version, selector, error)
+        request.max_wait_ms = 0
+        return partial(_fail_fetch, broker, version, selector, error)
+    if selector == EVERYTHING or exchange.header.api_key not in _DIVISIBLE:
+        return error_response(request, version, error)
+    selected = _extract(request, selector, broker)
+    if getattr(request, "acks", None) == 0:
+        exchange.closes_connection = True
+        return None
+    return partial(_merge, broker, error_response(selected, version, error))
+
+
+def metadata_topics(response: MetadataResponse, version: int) -> list[MetadataResponseTopic]:
+    """Decode the topics of a response, which the handler takes from a cache of encoded elements."""
+    return decode(MetadataResponse, version, encode(response, version)).topics
+
+
+def _extract(request: Message, selector: Selector, broker: Broker) -> Message:
+    """Move the selected topics and partitions out of `request`, into a copy of it."""
+    selected = copy(request)
+    for name, topics in arrays(request):
+        if name in TOPIC_ARRAYS:
+            for message, is_selected in ((selected, True), (request, False)):
+                parts = [_part_of(topic, selector, broker, is_selected) for topic in topics]
+                setattr(message, name, [part for part in parts if part is not None])
+    return selected
+
+
+def _part_of(topic: object, selector: Selector, broker: Broker, is_selected: bool) -> object:
+    """Return the selected or the unselected part of a topic element, or None if it is empty."""
+    name, (field, partitions) = topic_of(topic, broker), partition_array(topic)
+    if not partitions:
+        return topic if selector.matches(name, None) == is_selected else None
+    part = copy(topic)
+    kept = [partition for partition in partitions if selector.matches(name, partition_of(partition)) == is_selected]
+    setattr(part, field, kept)
+    return part if kept else None
+
+
+def _merge(broker: Broker, failed: Message, response: Message) -> None:
+    """Add the elements of `failed` to `response`, listing each topic once."""
+    for name, failed_topics in arrays(failed):
+        topics = getattr(response, name)
+        partitions = {topic_of(topic, broker): partition_array(topic)[1] for topic in topics}
+        for topic in failed_topics:
+            if existing := partitions.get(topic_of(topic, broker)):
+                existing.extend(partition_array(topic)[1])
+            else:
+                topics.append(topic)
+
+
+def _fail_metadata(version: int, selector: Selector, error: KafkaError, response: MetadataResponse) -> None:
+    response.topics = metadata_topics(response, version)
+    for topic in response.topics:
+        if selector.partition is None and selector.matches(topic.name, None):
+            topic.error_code, topic.partitions = error.code, []
+        for partition in topic.partitions:
+            if selector.matches(topic.name, partition.partition_index):
+                partition.error_code = error.code
+                if isinstance(error, LeaderNotAvailable):
+                    partition.leader_id = -1
+
+
+def _fail_fetch(broker: Broker, version: int, selector: Selector, error: KafkaError, response: FetchResponse) -> None:
+    """Replace the selected reads, including idle ones that an incremental response omitted."""
+    if response.error_code:
+        return
+    reads = dict(fetched_partitions(response))
+    session = broker.fetch_sessions.find(response.session_id)
+    for entry in list(reads if session is None else session.entries.values()):
+        if selector.matches(entry.topic, entry.partition):
+            if entry in reads:
+                reads[entry].release()
+            reads[entry] = unknown_read(error)
+            if session is not None:  # the next response must report the partition again
+                entry.sent_high_watermark = NOT_SENT
+                session.tracker.mark_changed(entry)
+    response.responses = TopicsEncoder(list(reads), list(reads.values()), version).finish()

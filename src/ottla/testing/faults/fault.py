@@ -1,0 +1,37 @@
+"""The handle of an injected fault."""
+
+from __future__ import annotations
+
+from typing import Self
+
+
+class Fault:
+    """A fault created by a `FaultInjector`. As a context manager, it is removed at the end of the block.
+
+    Attributes:
+        hits: The number of requests or disk writes that it has affected.
+    """
+
+    def __init__(self, description: str, times: int | None = None) -> None:
+        self.hits = 0
+        self._description = description
+        self._times = times
+        self._is_removed = False
+
+    @property
+    def is_active(self) -> bool:
+        """False once the fault is removed or has been hit `times` times."""
+        return not self._is_removed and (self._times is None or self.hits < self._times)
+
+    def remove(self) -> None:
+        """Stop affecting new requests. `hits` keeps its value."""
+        self._is_removed = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.remove()
+
+    def __repr__(self) -> str:
+        return f"<Fault {self._description}: hits={self.hits}, {'active' if self.is_active else 'ended'}>"

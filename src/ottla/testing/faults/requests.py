@@ -1,0 +1,97 @@
+"""The interceptor that matches requests against injected faults."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.errors import KafkaError
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.schema import Message
+from ottla.testing.faults.errors import Patch, inject, needs_target
+from ottla.testing.faults.fault import Fault
+from ottla.testing.faults.targets import EVERYTHING, Selector, request_targets
+
+
+@dataclass(frozen=True, slots=True)
+class Effect:
+    """What a fault does to a request."""
+
+    error: KafkaError | None = None
+    disconnects: bool = False
+    drops_response: bool = False
+    delay_seconds: float = 0.0
+    throttle_ms: int = 0
+
+    @property
+    def is_failure(self) -> bool:
+        return self.error is not None or self.disconnects or self.drops_response
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """A fault, the requests that it applies to, and its effect. None matches anything."""
+
+    fault: Fault
+    api: ApiKey | None
+    client_id: str | None
+    selector: Selector
+    effect: Effect
+
+    def covers(self, api_key: int) -> bool:
+        return self.fault.is_active and self.api in (None, api_key)
+
+
+class RequestFaults(Interceptor):
+    """Applies rules in order of creation. Delays add up, but a request or partition fails in only one way."""
+
+    def __init__(self) -> None:
+        self.rules: list[Rule] = []
+        self._patches: dict[Exchange, list[Patch]] = {}
+
+    def allows_fast_path(self, context: RequestContext) -> bool:
+        return not any(rule.covers(ApiKey.PRODUCE) for rule in self.rules)
+
+    def on_request(self, exchange: Exchange) -> Message | None:
+        header, request = exchange.header, exchange.request
+        rules = [
+            rule for rule in self.rules if rule.covers(header.api_key) and rule.client_id in (None, header.client_id)
+        ]
+        if not rules or request is None:
+            return None
+        targets = request_targets(request, exchange.context.broker)
+        for rule in sorted(rules, key=lambda rule: rule.effect.is_failure):
+            effect, error = rule.effect, rule.effect.error
+            matched = {target for target in targets if rule.selector.matches(*target)}
+            if not matched and (rule.selector != EVERYTHING or (error is not None and needs_target(request, error))):
+                continue
+            if error is None and exchange in self._patches:  # the client must receive an error that counted as a hit
+                continue
+            rule.fault.hits += 1
+            exchange.delay_seconds += effect.delay_seconds
+            exchange.throttle_ms = max(exchange.throttle_ms, effect.throttle_ms)
+            if effect.disconnects:
+                raise CloseConnection
+            if effect.drops_response:
+                exchange.drops_response = exchange.closes_connection = True
+                break
+            if error is not None:
+                outcome = inject(exchange, request, rule.selector, error)
+                if outcome is None or isinstance(outcome, Message):
+                    return outcome
+                self._patches.setdefault(exchange, []).append(outcome)
+                targets -= matched
+                if not targets:
+                    break
+        return None
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        for patch in reversed(self._patches.pop(exchange, [])):  # where they overlap, the oldest fault wins
+            if response is not None:
+                patch(response)
+
+    def on_disconnect(self, context: RequestContext) -> None:
+        for exchange in [exchange for exchange in self._patches if exchange.context is context]:
+            del self._patches[exchange]

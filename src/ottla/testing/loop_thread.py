@@ -1,0 +1,45 @@
+"""An event loop on its own thread, which lives as long as one run of a broker."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class BrokerThread:
+    """Runs coroutines for other threads until `close`, which discards the loop's remaining timers."""
+
+    def __init__(self) -> None:
+        self._loop = _new_loop()
+        self._closing = asyncio.Event()
+        self._thread = threading.Thread(target=self._serve, name="ottla-broker", daemon=True)
+        self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine and return its result. Raises `RuntimeError` after a fork."""
+        if not self._thread.is_alive():
+            work.close()
+            raise RuntimeError("the broker runs in another process; after a fork, use a client to reach it")
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+
+    def close(self) -> None:
+        """Cancel the remaining tasks and wait for the thread to end."""
+        self._loop.call_soon_threadsafe(self._closing.set)
+        self._thread.join()
+
+    def _serve(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._closing.wait())
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    """Bypass the event loop policy, which belongs to the tests."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.SelectorEventLoop()
+    return uvloop.new_event_loop()

@@ -1,0 +1,39 @@
+"""The summary of a broker's state that accompanies a failed test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from ottla.broker.broker import Broker
+from ottla.errors import KafkaError
+from ottla.testing.coordinators import describe_group
+from ottla.testing.faults.fault import Fault
+from ottla.testing.host import BrokerHost
+from ottla.testing.topics import describe_topic, user_topics
+
+MAX_LINES: Final = 30
+
+
+def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
+    sections = {
+        "Topics": _query(host, lambda broker: [describe_topic(broker, name) for name in user_topics(broker)]),
+        "Groups": _query(host, lambda broker: [describe_group(broker, group) for group in broker.groups.groups()]),
+        "Faults": [repr(fault) for fault in faults],
+        "Last error responses": host.error_log.lines(),
+    }
+    lines = [f"Clock: advanced by {host.clock.offset_seconds:g} s"] if host.clock.offset_seconds else []
+    for title, items in sections.items():
+        lines.append(f"{title}:" if items else f"{title}: none")
+        lines += [f"  {item}" for item in items[:MAX_LINES]]
+        if len(items) > MAX_LINES:
+            lines.append(f"  and {len(items) - MAX_LINES} more")
+    return "\n".join(lines)
+
+
+def _query(host: BrokerHost, describe: Callable[[Broker], list[str]]) -> list[str]:
+    with host.lock:
+        try:
+            return host.call(describe) if host.is_running else ["unavailable: the broker is stopped"]
+        except (KafkaError, OSError) as error:
+            return [f"unavailable: {error}"]
