@@ -116,15 +116,15 @@ class _Child:
 
     def run(self, command: Sequence[str], environment: Mapping[str, str]) -> int:
         """Run the command and return its exit code, as a shell reports it."""
-        if self._early_signal:
-            return SIGNAL_EXIT_BASE + self._early_signal
+        if (number := self._early_signal) > 0:
+            return SIGNAL_EXIT_BASE + number
         try:
             # Descriptors from the shell are passed on; the broker's own are not inheritable.
             self._process = subprocess.Popen(command, env=environment, close_fds=False)
         except OSError as error:
             say_error(f"cannot run {command[0]!r}: {error.strerror}")
             return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        if self._early_signal:
+        if self._early_signal:  # it arrived while the process was starting
             self._process.send_signal(self._early_signal)
         code = self._process.wait()
         return code if code >= 0 else SIGNAL_EXIT_BASE - code

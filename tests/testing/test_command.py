@@ -1,0 +1,72 @@
+"""`ottla run`."""
+
+import os
+import pty
+import shlex
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from ottla.cli.registry import run_command
+from tests.support.pages import OTTLA
+
+GRACEFUL = """
+import os, signal, socket, sys, time
+seen = []
+for number in (signal.SIGTERM, signal.SIGINT):
+    signal.signal(number, lambda number, _: seen.append(number))
+print("ready", flush=True)
+while not seen:
+    time.sleep(0.01)
+time.sleep(0.2)
+socket.create_connection(tuple(os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(":"))).close()
+sys.exit(sum(seen))
+"""
+COMMAND = [*OTTLA, "run", "--", sys.executable, "-c", GRACEFUL]
+
+
+def test_the_command_gets_topics_and_credentials(capfd):
+    script = f'test "$MINE" = "$OTTLA_BOOTSTRAP" && {shlex.join(OTTLA)} topics list --config "$OTTLA_JAVA_CONFIG"'
+    assert run_command(["run", "--secure", "-t", "orders:3", "-e", "MINE", "sh", "-c", script]) == 0
+    assert "orders" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        ("sh -c 'exit 7'", 7, ""),
+        ("sh -c 'kill -9 $$'", 137, ""),
+        ("./no-such-program", 127, "cannot run"),
+        ("/", 126, "cannot run"),
+        ("-o num.partition=3 true", 2, "did you mean 'num.partitions'"),
+        ("-t a:b true", 2, "NAME[:PARTITIONS]"),
+        ("-t a:0 true", 2, "partitions"),
+        ("-e A=B true", 2, "variable name"),
+    ],
+)
+def test_exit_codes(capfd, words, code, message):
+    assert run_command(["run", *shlex.split(words)]) == code
+    out, err = capfd.readouterr()
+    assert (out, err.count("\n")) == ("", bool(message))
+    assert message in err
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_is_forwarded_and_the_broker_outlives_the_command(tmp_path, number):
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, env=environment, start_new_session=True) as process:
+        process.stdout.readline()
+        process.send_signal(number)
+    assert (process.returncode, list(tmp_path.iterdir())) == (number, [])
+
+
+def test_ctrl_c_reaches_the_command_once():
+    ours, theirs = pty.openpty()
+    login = [sys.executable, "-c", "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"]
+    with open(ours, "r+b", buffering=0) as terminal, subprocess.Popen([*login, *COMMAND], stdin=theirs) as process:
+        os.close(theirs)
+        terminal.readline()
+        terminal.write(b"\x03")
+    assert process.returncode == signal.SIGINT

@@ -1,0 +1,140 @@
+"""The embedded broker's life cycle and helpers."""
+
+import asyncio
+import os
+import tempfile
+import threading
+
+import pytest
+
+from ottla.client import Producer, sync
+from ottla.config.values import ConfigError
+from ottla.errors import KafkaError
+from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
+
+
+def test_records_round_trip(ottla_broker):
+    ottla_broker.create_topic("t", partitions=7)
+    record = ottla_broker.produce("t", "café", key="ann", headers={"a": b"1", "b": None}, timestamp_ms=5)
+    assert ottla_broker.records("t") == [record]
+    assert record[2:] == (0, 5, b"ann", "café".encode(), (("a", b"1"), ("b", None)))
+    with sync.Producer(ottla_broker.address) as producer:
+        assert producer.send("t", b"", key=b"ann").partition == record.partition
+    large = [ottla_broker.produce("large", bytes(700_000)) for _ in range(3)]
+    assert ottla_broker.records("large") == large
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_a_restart_keeps_the_address_and_data(ottla_broker, crash):
+    address, record = ottla_broker.address, ottla_broker.produce("t", "x")
+    ottla_broker.create_topic("empty", 20)
+    ottla_broker.stop(crash=crash)
+    assert (ottla_broker.directory / ".kafka_cleanshutdown").exists() != crash
+    with pytest.raises(RuntimeError, match="not running"):
+        ottla_broker.topics()
+    ottla_broker.start()
+    assert (ottla_broker.address, ottla_broker.records("t"), ottla_broker.records("empty")) == (address, [record], [])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_short_jump_applies_retention_and_compaction(ottla_broker, restarts):
+    ottla_broker.create_topic("t", configs={"retention.ms": 20_000})
+    ottla_broker.create_topic("table", configs={"cleanup.policy": ["compact"], "segment.ms": 60e3})
+    ottla_broker.produce("table", "old", key="a")
+    ottla_broker.produce("table", "new", key="a")
+    ottla_broker.advance(61)
+    ottla_broker.produce("table", "rolls", key="b")
+    ottla_broker.produce("t", "x")
+    if restarts:
+        ottla_broker.restart()
+    ottla_broker.advance(21)
+    assert ottla_broker.records("t") == []
+    assert [record.value for record in ottla_broker.records("table")] == [b"new", b"rolls"]
+
+
+@pytest.mark.ottla(secure=True)
+def test_a_snapshot_seeds_another_broker_repeatedly(ottla_broker):
+    with EmbeddedBroker(secure=True) as source:
+        source.advance(1000)
+        record = source.produce("t", "seed")
+        snapshot = source.snapshot()
+    for _ in range(2):
+        ottla_broker.faults.disconnect()
+        ottla_broker.restore(snapshot)
+        assert ottla_broker.records("t") == [record]
+        with sync.Producer(**ottla_broker.client_config("ottla")) as producer:
+            assert producer.send("t", b"more").offset == 1
+        assert ottla_broker.records("t")[1].timestamp_ms >= record.timestamp_ms
+    ottla_broker.reset()
+    assert (ottla_broker.topics(), ottla_broker.now_ms < record.timestamp_ms) == ([], True)
+
+
+def test_a_given_directory_is_never_deleted(tmp_path):
+    for count in (1, 2):
+        with EmbeddedBroker({"log.dirs": tmp_path}) as broker:
+            broker.produce("t", "x")
+            with pytest.raises(RuntimeError, match="temporary directory"):
+                broker.reset()
+            assert len(broker.records("t")) == count
+
+
+def test_nothing_leaks(tmp_path, monkeypatch):
+    def use():
+        with EmbeddedBroker() as broker:
+            broker.produce("t", "x")
+            broker.restart(crash=True)
+            broker.advance(1e6)
+            broker.reset()
+        with pytest.raises(ConfigError, match=r"did you mean 'num\.partitions'"):
+            EmbeddedBroker({"num.partition": 3}).start()
+        return {*threading.enumerate(), *os.listdir("/dev/fd")}
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    assert len(use()) >= len(use())
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_timeouts_and_mistakes_say_what_is_there(ottla_broker):
+    broker = ottla_broker
+    broker.produce("orders", "x")
+    for message, mistake in {
+        r"expected 2 record.* but saw 1: \[b'x'\]": lambda: broker.wait_for_records("orders", 2, timeout=0.01),
+        "saw unknown topic 'order'; did you mean 'orders'": lambda: broker.wait_for_records("order", timeout=0),
+        "saw unknown group 'g'": lambda: broker.wait_for_zero_lag("g", timeout=0),
+        "no partition 1": lambda: broker.produce("orders", "x", partition=1),
+        "value has type dict": lambda: broker.produce("orders", {}),
+        "did you mean 'retention.ms'": lambda: broker.create_topic("t", configs={"retention_ms": 1}),
+        "exists": lambda: broker.create_topic("orders"),
+        "did you mean 'confluent-kafka'": lambda: broker.client_config("confluent"),
+        "seconds is -1": lambda: broker.advance(-1),
+    }.items():
+        with pytest.raises((WaitTimeout, KafkaError, ValueError, TypeError), match=message):
+            mistake()
+
+
+def test_an_async_wait_lets_other_tasks_run():
+    async def scenario():
+        async with EmbeddedBroker() as broker:
+            asyncio.get_running_loop().call_soon(broker.produce, "t", "x")
+            with pytest.raises(WaitTimeout, match="_async variant"):
+                broker.wait_for_records("t", timeout=0)
+            return await broker.wait_for_records_async("t")
+
+    assert len(asyncio.run(scenario())) == 1
+
+
+def test_the_bare_broker_takes_python_values_and_rejects_typos(tmp_path):
+    settings = {"num.partitions": 3, "auto.create.topics.enable": False, "log.dirs": tmp_path, "vendor.option": "x"}
+    with broker_in_thread(settings) as running:
+        config = running.server.config
+        assert (config.num_partitions, config.auto_create_topics_enable, running.directory) == (3, False, str(tmp_path))
+    with pytest.raises(RuntimeError, match="did you mean"), broker_in_thread({"num.partition": 3}):
+        pass
+
+
+def test_a_manual_clock_accepts_current_timestamps():
+    async def scenario():
+        async with running_broker(clock=ManualClock()) as running, Producer(running.address) as producer:
+            return await (await producer.send("t", b"x"))
+
+    assert asyncio.run(scenario()).offset == 0
