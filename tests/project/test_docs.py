@@ -171,7 +171,10 @@ def test_every_command_that_answers_can_do_it_in_json() -> None:
 
 # ---- the commands' own examples
 
-WITHOUT_JSON: Final = ("completion",)
+WITHOUT_JSON: Final = (
+    "run",
+    "completion",
+)
 
 WITHOUT_EXAMPLES: Final = ("completion",)
 

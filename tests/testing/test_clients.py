@@ -55,7 +55,10 @@ def test_records_written_after_a_jump_age_from_then(broker, new_producer):
     send(producer, b"now" * 100)
     send(producer, b"explicit", timestamp=1234)
     broker.advance(6 * DAY)
-    assert [record.timestamp_ms for record in broker.records("t")] == [pytest.approx(broker.now_ms - 6000 * DAY, abs=60_000), 1234]
+    assert [record.timestamp_ms for record in broker.records("t")] == [
+        pytest.approx(broker.now_ms - 6000 * DAY, abs=60_000),
+        1234,
+    ]
     broker.advance(2 * DAY)
     assert values(broker) == []
 
@@ -82,7 +85,9 @@ def test_a_jump_expires_a_silent_member_and_later_its_offsets(broker, new_consum
         assert "Groups: none" in broker.report()
 
 
-@pytest.mark.parametrize("end", [lambda b: b.faults.fence_producer("tx"), lambda b: b.advance(61)], ids=["fence", "timeout"])
+@pytest.mark.parametrize(
+    "end", [lambda b: b.faults.fence_producer("tx"), lambda b: b.advance(61)], ids=["fence", "timeout"]
+)
 def test_an_open_transaction_is_aborted(broker, new_producer, end):
     producer = new_producer({"transactional.id": "tx"})
     producer.init_transactions(60)
@@ -93,7 +98,7 @@ def test_an_open_transaction_is_aborted(broker, new_producer, end):
         broker.wait_for_records("t", timeout=0)
     end(broker)
     assert (values(broker), values(broker, uncommitted=True)) == ([b"plain"], [b"aborted", b"plain"])
-    with pytest.raises(KafkaException, match="(?i)fenced"):
+    with pytest.raises(KafkaException, match=r"(?i)fenced"):
         producer.commit_transaction(60)
 
 
@@ -138,7 +143,10 @@ def with_aiokafka(broker, request):
 
 def with_ottla(broker, request):
     config = broker.client_config("ottla")
-    with sync.Producer(**config) as producer, sync.Consumer(group="g", auto_offset_reset="earliest", **config) as consumer:
+    with (
+        sync.Producer(**config) as producer,
+        sync.Consumer(group="g", auto_offset_reset="earliest", **config) as consumer,
+    ):
         producer.send("t", b"x")
         consumer.subscribe("t")
         return consumer.next_record(60_000).value

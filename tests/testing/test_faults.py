@@ -33,7 +33,11 @@ def produced(response):
 
 
 def fetched(response):
-    return {(t.topic, p.partition_index): p.error_code or len(batches_of(p)) for t in response.responses for p in t.partitions}
+    return {
+        (t.topic, p.partition_index): p.error_code or len(batches_of(p))
+        for t in response.responses
+        for p in t.partitions
+    }
 
 
 def is_silent(wire):

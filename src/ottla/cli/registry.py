@@ -28,6 +28,7 @@ class Entry(NamedTuple):
 
 COMMANDS: Final = {
     "serve": Entry("ottla.cli.registry", "serve", "Run a broker."),
+    "run": Entry("ottla.testing.command", "run", "Run a command with a temporary broker."),
     "topics": Entry(
         "ottla.cli.commands.topics", "topics", "Create, list, describe, alter, grow, trim and delete topics."
     ),

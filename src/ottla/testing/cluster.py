@@ -80,6 +80,8 @@ async def running_broker(
         ConfigError: A setting is invalid or misspelt.
         StartError: A port or directory cannot be used.
     """
+    if isinstance(clock, ManualClock):
+        clock.default_to_now()
     with _properties(settings or {}) as properties:
         server = Server(parse_config(properties, allows_foreign=True), clock=clock)
         await server.start()
