@@ -165,7 +165,7 @@ docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m ottla.dialects.kafka.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.cli.reference docs/reference
 
-bench: $(INSTALLED) ## compare with the C baseline, Apache Kafka and a peer; writes docs/performance.md
+bench: $(INSTALLED) ## compare with Apache Kafka and the C baseline (10 minutes); writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench --write docs/performance.md
 
 groups: $(INSTALLED) ## compare consumer groups with Apache Kafka (3 minutes); writes docs/performance.md

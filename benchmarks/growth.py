@@ -17,6 +17,7 @@ from benchmarks.rounds import Load, Run, Sample, repeat
 from benchmarks.target import LoadFailed, Target
 from benchmarks.wire import Connection, Frame, check_produced, fetch_request, produce_request
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
+from ottla.records.batch import RecordBatch
 
 SIZES: Final = (100, 1_000, 10_000)
 TOPIC_PARTITIONS: Final = 100
@@ -91,18 +92,25 @@ def _session_tail(size: int, target: Target) -> Iterator[Run]:
         session_id = consumer.call(fetch_request(_end_offsets(consumer, topics), session_epoch=0), VERSION).session_id
         epochs = count(1)
         moved: dict[str, dict[int, int]] = {}
+        has_arrived = True
 
         def step() -> int:
-            request = fetch_request(moved, session_id=session_id, session_epoch=next(epochs), max_wait_ms=30_000)
+            nonlocal has_arrived
+            request = fetch_request(moved, session_id=session_id, session_epoch=next(epochs), max_wait_ms=500)
             fetch = Frame(request, VERSION)
             consumer.send(fetch)
-            producer.send(next(records))
-            producer.receive()
-            rows = [row for topic in fetch.decode(consumer.receive()).responses for row in topic.partitions]
-            moved[topics[0]] = {row.partition_index: row.high_watermark for row in rows if row.records}
-            if len(moved[topics[0]]) != 1:
-                raise LoadFailed("the record did not arrive")
-            return 1
+            if has_arrived:
+                producer.send(next(records))
+                producer.receive()
+            response = fetch.decode(consumer.receive())
+            rows = [row for topic in response.responses for row in topic.partitions]
+            if response.error_code or any(row.error_code for row in rows):
+                raise LoadFailed("the fetch session reported an error")
+            moved[topics[0]] = {
+                row.partition_index: RecordBatch(row.records).next_offset for row in rows if row.records
+            }
+            has_arrived = bool(moved[topics[0]])  # Kafka sometimes responds early without the record
+            return int(has_arrived)
 
         yield repeat(step)
 

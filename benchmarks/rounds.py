@@ -14,6 +14,7 @@ from benchmarks.report import KAFKA, Sheet, progress
 from benchmarks.target import LoadFailed, Target
 
 JVM_WARM_SAMPLES: Final = 8
+STALL_SECONDS: Final = 30
 IDLE_CHECK_SECONDS: Final = 0.04
 IDLE_CHECKS: Final = 10
 IDLE_SHARE: Final = 0.2
@@ -51,6 +52,8 @@ def repeat(step: Callable[[], int]) -> Run:
     def run(seconds: float) -> Sample:
         started, count = time.monotonic(), 0
         while (elapsed := time.monotonic() - started) < seconds or not count:
+            if elapsed > seconds + STALL_SECONDS:
+                raise LoadFailed(f"no operation completed in {STALL_SECONDS} s")
             count += step()
         return Sample(count, elapsed)
 

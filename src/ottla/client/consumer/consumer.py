@@ -577,6 +577,10 @@ class Consumer:
 
     async def __anext__(self) -> ConsumerRecord:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
+        if self._group is None and not self._is_closed:  # a buffered record needs no second coroutine
+            self._cluster.check_loop()
+            if (record := self._collector.take_record()) is not None:
+                return record
         record = await self._poll(self._collector.take_record, None, ends_on_close=True)
         if record is None:
             raise StopAsyncIteration

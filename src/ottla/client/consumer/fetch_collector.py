@@ -67,7 +67,9 @@ class FetchCollector:
         row = rows[opened.index]
         topic, partition = state.partition
         seek_count = state.seek_count
-        record = ConsumerRecord(topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
+        # This bypasses the named tuple's constructor, which is a Python function and takes twice as long.
+        fields = (topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
+        record = tuple.__new__(ConsumerRecord, fields)
         if deserialize and (self._key_deserializer is not None or self._value_deserializer is not None):
             state.position = row.offset
             record = deserialized(record, self._key_deserializer, self._value_deserializer)

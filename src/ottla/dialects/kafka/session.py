@@ -45,6 +45,8 @@ CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
 """Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
 AT_ONCE_ELEMENTS: Final = 256
 """A request with more array elements in total is processed in steps."""
+AT_ONCE_FETCH_ELEMENTS: Final = 4096
+"""The same for Fetch, whose flat codec is faster and whose reads are split into steps regardless."""
 AT_ONCE_BYTES: Final = 1024 * 1024
 """A larger request is processed in steps. This is the default max.request.size of Kafka's producer."""
 MOST_ELEMENTS: Final = 1_000_000
@@ -298,8 +300,9 @@ class KafkaSession:
         if len(frame) > AT_ONCE_BYTES:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
+        at_once = AT_ONCE_FETCH_ELEMENTS if header.api_key == _FETCH else AT_ONCE_ELEMENTS
         try:
-            request = decode(route.request, header.api_version, frame, body_at, AT_ONCE_ELEMENTS)
+            request = decode(route.request, header.api_version, frame, body_at, at_once)
         except TooManyElements:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return

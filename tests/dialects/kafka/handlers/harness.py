@@ -13,6 +13,9 @@ from ottla.broker.metadata.registration import format_records
 from ottla.clock import Timers
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.dialects.session import Peer
+from ottla.protocol.codec import decode, encode
+from ottla.protocol.messages.fetch import FetchResponse
+from ottla.protocol.messages.metadata import MetadataResponse
 from ottla.protocol.schema import Message
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import ManualClock
@@ -62,6 +65,8 @@ class Bench:
         if isinstance(answer, DeferredResponse):
             self.store.tickets[-1].settle()
             return answer.response if answer.steps is None else self.begin(answer.steps)
+        if isinstance(answer, (FetchResponse, MetadataResponse)):  # their arrays are already encoded
+            return decode(type(answer), version, encode(answer, version))
         return answer
 
     def begin(self, answer: Any) -> Any:

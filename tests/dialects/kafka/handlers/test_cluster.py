@@ -15,6 +15,7 @@ from ottla.dialects.kafka.handlers import (
     init_producer_id,
     metadata,
 )
+from ottla.dialects.kafka.handlers.metadata_cache import live_brokers, offline_replicas
 from ottla.errors import NotCoordinator
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla.protocol.messages.describe_topic_partitions import Cursor, DescribeTopicPartitionsRequest, TopicRequest
@@ -79,16 +80,16 @@ def test_a_topic_without_name_and_id_makes_the_request_invalid(bench: Bench, ver
     response = bench.ask(metadata, MetadataRequest(topics=[MetadataRequestTopic(name=None)]), version)
     assert (response.brokers, response.cluster_id, response.controller_id) == ([], None, -1)
     assert [row.error_code for row in response.topics] == [INVALID_REQUEST]
-    assert response.error_code == INVALID_REQUEST
+    assert response.error_code == (INVALID_REQUEST if version >= 13 else NONE)  # older versions lack the field
 
 
 def test_replicas_on_brokers_that_are_gone_are_offline(bench: Bench) -> None:
     view = bench.broker.image
     topic = view.topic("a")
     assert topic is not None
-    assert metadata.offline_replicas(topic.partitions[0], bench.broker) == []
+    assert offline_replicas(topic.partitions[0], live_brokers(bench.broker.image)) == []
     elsewhere = type(topic.partitions[0])(0, 1, 0, 0, (1, 7), (1,))
-    assert metadata.offline_replicas(elsewhere, bench.broker) == [7]
+    assert offline_replicas(elsewhere, live_brokers(bench.broker.image)) == [7]
 
 
 def page(bench: Bench, limit: int, cursor: Cursor | None, *wanted: str) -> tuple[list[tuple[str, int, int]], object]:

@@ -5,9 +5,8 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
-from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.protocol.messages.metadata import MetadataRequest
 from tests.dialects.kafka.handlers.harness import Bench
 
 
@@ -20,7 +19,7 @@ def bench(tmp_path):
 
 def describe(bench, version=12, **fields):
     response = bench.ask(metadata, MetadataRequest(topics=None, **fields), version)
-    return {topic.name: topic for topic in decode(MetadataResponse, version, encode(response, version)).topics}
+    return {topic.name: topic for topic in response.topics}
 
 
 def test_only_changed_topics_are_encoded_again(bench, monkeypatch):

@@ -8,8 +8,7 @@ import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.dialects.kafka.handlers import fetch, list_offsets
-from ottla.protocol.codec import decode, encode
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from tests.dialects.kafka.handlers.harness import Bench
 
@@ -40,5 +39,5 @@ def test_an_epoch_below_zero_is_none_for_fetches_only(bench: Bench, epoch: int) 
     asked = ListOffsetsPartition(current_leader_epoch=epoch, timestamp=LATEST)
     listed = bench.ask(list_offsets, ListOffsetsRequest(topics=[ListOffsetsTopic(name="t", partitions=[asked])]), 6)
 
-    assert decode(FetchResponse, 12, encode(fetched, 12)).responses[0].partitions[0].error_code == 0
+    assert fetched.responses[0].partitions[0].error_code == 0
     assert listed.topics[0].partitions[0].error_code == FENCED_LEADER_EPOCH
