@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadLimit, ReadResult, RecordLog, Ticket
+from ottla.engine import Pending, ReadLimit, ReadResult, RecordLog, Ticket
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 from ottla.records.builder import BatchBuilder
@@ -33,6 +33,13 @@ class Engine(NamedTuple):
 
     def append(self, *values: bytes, partition: TopicPartition = TP) -> Ticket:
         return self.log.begin_append(partition, batch_of(*values), leader_epoch=0)
+
+    def delete_records(self, before_offset: int) -> int:
+        try:
+            return self.log.delete_records(TP, before_offset)
+        except Pending:
+            self.run()
+            return self.log.delete_records(TP, before_offset)
 
     def read(self, offset: int, up_to_offset: int | None = None, *, max_bytes: int = ENOUGH_BYTES) -> list[bytes]:
         """Return the values from `offset` on, as a consumer of what is read up to there would see them."""
@@ -160,7 +167,7 @@ def test_a_read_begins_with_the_batch_that_has_the_offset_and_ends_below_its_lim
 def test_a_read_outside_the_log_is_refused(engine: Engine) -> None:
     engine.append(b"0", b"1", b"2")
     engine.run()
-    assert engine.log.delete_records(TP, 2) == engine.log.offsets(TP).log_start_offset == 2
+    assert engine.delete_records(2) == engine.log.offsets(TP).log_start_offset == 2
 
     assert engine.read(2) == [b"2"]
     for offset in (-1, 1, 4):
@@ -203,15 +210,23 @@ def test_appends_that_wait_when_their_log_goes_are_told_so(engine: Engine) -> No
     assert (told[0] is None) is ticket.is_durable is engine.is_durable_at_once
 
 
-def test_deletion_and_truncation_are_reported(engine: Engine) -> None:
+def test_deletion_is_reported(engine: Engine) -> None:
     for value in (b"0", b"1", b"2"):
         engine.append(value)
     engine.run()
     changed: list[object] = []
     engine.log.on_advance(changed.append)
-    engine.log.delete_records(TP, 1)
+    engine.delete_records(1)
     engine.run()
     assert changed == [TP]
-    engine.log.truncate_to(TP, 2)
+
+
+def test_truncation_is_reported(engine: Engine) -> None:
+    engine.append(b"0")
+    engine.append(b"1")
     engine.run()
-    assert changed == [TP, TP]
+    changed: list[object] = []
+    engine.log.on_advance(changed.append)
+    engine.log.truncate_to(TP, 1)
+    engine.run()
+    assert changed == [TP]

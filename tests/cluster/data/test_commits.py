@@ -1,0 +1,151 @@
+"""Flushes, outages and restores."""
+
+from __future__ import annotations
+
+import os
+import shutil
+
+import pytest
+
+from ottla.cluster.data import committer
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower
+from ottla.model import TopicPartition
+from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id, until
+from tests.cluster.proxy import Proxy
+
+
+@on_loop
+async def test_one_commit_and_one_object_cover_all_partitions(cluster):
+    partitions = [TopicPartition("t", number) for number in range(200)]
+    node = await cluster.start(*partitions)
+    assert os.listdir(f"{node.cache.path}/cache") == []
+    for value, commits, requests in [(b"small", 1, {}), (b"x" * 5000, 2, {"put": 1})]:
+        for ticket in [node.append(value, partition) for partition in partitions]:
+            await durable(ticket)
+        assert (await node.values())[-1] == value
+        assert (node.log.confirmed_seq, node.store.requests) == (commits, requests)
+    await cluster.fence(node)
+    successor = await cluster.start()
+    await successor.lead(*partitions)
+    assert [await successor.values(partition) for partition in partitions] == [[b"small", b"x" * 5000]] * 200
+    assert successor.store.requests == {"get": 1}
+
+
+@on_loop
+async def test_a_slow_upload_delays_only_its_own_partitions(cluster):
+    node = await cluster.start(TP, OTHER)
+    stored, release = node.hold_next_upload()
+    first = node.append(LARGE)
+    await stored.wait()
+    second = node.append(b"behind")
+    await node.write(b"overtakes", partition=OTHER)
+    while len(await cluster.objects()) < 2:
+        pass
+    assert not first.is_durable and not second.is_durable and await cluster.count("wal") == 1
+    release.set()
+    await durable(second)
+    assert await (await cluster.fail_over(node)).values() == [LARGE, b"behind"]
+
+
+@on_loop
+async def test_markers_keep_an_inline_budget_that_records_cannot_use(cluster, monkeypatch):
+    monkeypatch.setattr(committer, "INLINE_BYTES_PER_SECOND", committer.INLINE_BYTES)
+    node = await cluster.start(TP)
+    await node.write(b"record")
+    await durable(node.end_transaction(1, is_commit=True))
+    assert await cluster.sql("select array_agg(object_key is null order by seq) from wal") == [False, True]
+
+
+@pytest.mark.parametrize("service", ["database_url", "store_url"])
+@on_loop
+async def test_an_outage_pauses_producers_and_loses_nothing(cluster, postgres, seaweedfs, monkeypatch, caplog, service):
+    monkeypatch.setattr(committer, "MAX_UNCOMMITTED_BYTES", 1_000_000)
+    with Proxy((postgres if service == "database_url" else seaweedfs).port) as proxy:
+        node = await cluster.start(TP, **{service: proxy.route(getattr(cluster, service))})
+        proxy.cut()
+        while (pause := node.log.backpressure()) is None:
+            ticket = node.append(LARGE)
+        await until(lambda: "will be retried" in caplog.text)
+        assert not pause.is_durable and node.log.offsets(TP).high_watermark == 0
+        proxy.restore()
+        await durable(pause)
+        await durable(ticket)
+    assert node.events == [] and node.log.backpressure() is None
+    assert await (await cluster.fail_over(node)).values() == [LARGE] * 4
+
+
+@on_loop
+async def test_a_broker_that_cannot_upload_surrenders(cluster, seaweedfs, monkeypatch):
+    monkeypatch.setattr(committer, "UPLOAD_TIMEOUT_SECONDS", 0)
+    with Proxy(seaweedfs.port) as proxy:
+        node = await cluster.start(TP, store_url=proxy.route(cluster.store_url))
+        proxy.cut()
+        assert isinstance((await settled(node.append(LARGE))).error, NotLeaderOrFollower)
+    assert "cannot put objects" in node.events[0]
+
+
+@on_loop
+async def test_a_cache_that_is_deleted_in_use_corrupts_nothing(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"kept")
+    shutil.rmtree(node.cache.path)
+    node.log.log(TP).retire()  # as when the descriptor cache is full
+    assert not (await settled(node.append(b"misplaced" * 50))).is_durable
+    assert "truncated" in node.events[0]
+    assert await (await cluster.fail_over(node)).values() == [b"kept"]
+
+
+@on_loop
+async def test_a_partition_returns_to_its_earlier_leader(cluster):
+    nodes = [await cluster.start(), await cluster.start()]
+    for number in range(4):
+        node = nodes[number % 2]
+        await node.lead(TP)
+        node.append(b"%d" % number)
+        await durable(node.log.resign(TP))
+    assert isinstance((await settled(nodes[0].log.lead(TP, 9))).error, NotLeaderOrFollower)
+    await nodes[0].lead(TP)
+    await nodes[0].jobs.pack()
+    await nodes[0].write(b"4")
+    last = await cluster.fail_over(nodes[0])
+    assert await last.values() == [b"0", b"1", b"2", b"3", b"4"]
+    await last.seal()
+    assert (await cluster.fail_over(last)).log.end_offset_for_epoch(TP, 3) == (3, 2)
+
+
+@on_loop
+async def test_an_abandoned_handover_resumes_after_the_drain(cluster):
+    node = await cluster.start(TP)
+    node.append(LARGE)
+    node.log.resign(TP)
+    await durable(node.log.lead(TP, node.epoch))
+    assert await node.values() == [LARGE]
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        ("delete from wal where seq = 1", "continues at offset 1"),
+        ("update wal set inline_bytes = set_byte(inline_bytes, 7, 9) where seq = 1", "checksum"),
+        ("update partition set checkpoint = 'x' where number = 0", "invalid checkpoint"),
+    ],
+)
+@on_loop
+async def test_a_corrupt_partition_is_not_served_and_spares_the_others(cluster, damage, message):
+    node = await cluster.start(TP, OTHER)
+    await node.write(b"0", b"1")
+    await node.write(b"intact", partition=OTHER)
+    await cluster.sql(damage)
+    with pytest.raises(KafkaStorageError, match=message):
+        await cluster.fail_over(node, OTHER, TP)
+    assert await cluster.nodes[-1].values(OTHER) == [b"intact"]
+
+
+@on_loop
+async def test_a_recreated_topic_does_not_serve_the_old_log(cluster):
+    node = await cluster.start(TP)
+    ticket = node.append(b"old")
+    node.log.create(TP, topic_id(TopicPartition("new", 0)), cluster.config)
+    assert ticket.error is not None and node.log.leadership.committer.uncommitted_bytes == 0
+    with pytest.raises(NotLeaderOrFollower):
+        node.log.offsets(TP)

@@ -1,0 +1,30 @@
+"""The engine conformance suite on the cluster engine. The one difference: a committed log cannot be truncated."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from ottla.errors import KafkaStorageError
+from tests.cluster.data.harness import OTHER, TP, until
+from tests.engine.test_engine import *  # noqa: F403
+from tests.engine.test_engine import Engine
+
+
+@pytest.fixture
+def engine(cluster):
+    log = cluster.run(cluster.start(TP, OTHER)).log
+    leadership = log.leadership
+
+    async def run():
+        await until(lambda: not leadership.committer.uncommitted_bytes)
+        await until(lambda: not any(led.start_change for led in leadership.serving.values()))
+        await asyncio.sleep(0)
+
+    return Engine(log, lambda: cluster.run(run()), is_durable_at_once=False)
+
+
+def test_truncation_is_reported(engine):
+    with pytest.raises(KafkaStorageError, match="final"):
+        engine.log.truncate_to(TP, 0)

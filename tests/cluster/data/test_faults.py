@@ -1,0 +1,279 @@
+"""Faults of the data plane. Each test also runs under a control that removes its safeguard, and must then fail."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+
+import pytest
+
+from ottla.cluster.data import collector, restore, writer
+from ottla.cluster.data.partition import LedPartition
+from ottla.cluster.data.writer import LeaseWriter
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
+from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
+from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled, until
+from tests.cluster.proxy import Proxy
+from tests.cluster.services import Postgres
+
+
+def control(remove_safeguard, failure, match):
+    """Run a test as it is, and again after `remove_safeguard(monkeypatch)`, expecting this failure."""
+    fails = pytest.mark.xfail(raises=pytest.RaisesExc(failure, match=match), strict=True)
+    cases = [pytest.param(None, id="guarded"), pytest.param(remove_safeguard, marks=fails)]
+    return pytest.mark.parametrize("safeguard", cases, indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def safeguard(request, monkeypatch):
+    if remove := getattr(request, "param", None):
+        remove(monkeypatch)
+
+
+@pytest.fixture
+def proxy(postgres):
+    with Proxy(postgres.port) as proxy:
+        yield proxy
+
+
+async def assert_survives(ticket, successor):
+    is_present = successor.log.offsets(TP).high_watermark > ticket.last_offset
+    assert is_present or not (await settled(ticket)).is_durable, "an acknowledged record was lost"
+
+
+def read_lease_without_lock(patch):
+    unlocked = "select id, $3::bigint from lease where id = $1 and not fenced"
+    patch.setattr(writer, "_APPEND", writer._APPEND.replace(writer._ADVANCE, unlocked))
+
+
+@control(read_lease_without_lock, AssertionError, "was lost")
+@on_loop
+async def test_a_fence_races_a_commit(cluster):
+    old = await cluster.start(TP)
+    # Stop the commit between its look at the lease and its insert.
+    await cluster.sql(
+        """create function stall() returns trigger language plpgsql
+           as 'begin perform pg_advisory_xact_lock(1); return new; end'"""
+    )
+    await cluster.sql("create trigger stall before insert on wal for each row execute function stall()")
+    async with cluster.services.database.session().use(60) as connection:
+        await connection.execute("select pg_advisory_lock(1)")
+        ticket = old.append(b"racing")
+        await cluster.until_exists("pg_locks where locktype = 'advisory' and not granted")
+
+        async def take_over():
+            await cluster.fence(old)
+            return await cluster.start(TP)
+
+        takeover = asyncio.create_task(take_over())
+        while not takeover.done() and await connection.fetchval("select count(*) < 2 from pg_locks where not granted"):
+            await asyncio.sleep(0.005)
+        await connection.execute("select pg_advisory_unlock(1)")
+    await assert_survives(ticket, await takeover)
+    assert isinstance((await settled(old.append(b"zombie"))).error, NotLeaderOrFollower)
+    assert old.events == ["fenced"]
+
+
+def acknowledge_early(patch):
+    patch.setattr(LedPartition, "note_append", lambda led, _: led.mark_committed(led.log.log_end_offset))
+
+
+@control(acknowledge_early, AssertionError, "was lost")
+@pytest.mark.parametrize("step", ["appended", "uploaded", "commit sent"])
+@on_loop
+async def test_a_broker_dies_between_the_steps_of_a_write(cluster, proxy, step):
+    old = await cluster.start(TP, database_url=proxy.route(cluster.database_url))
+    await old.write(b"first")
+    await until(lambda: old.log.confirmed_seq)
+    stored, release = old.hold_next_upload()
+    proxy.requests.clear()
+    ticket = old.append(LARGE)
+    if step != "appended":
+        await stored.wait()
+    if step == "commit sent":
+        release.set()
+        await until(old.log.leadership.writer._lock.locked)
+    visible = old.log.offsets(TP).high_watermark
+    new = await cluster.fail_over(old)
+    proxy.restore()  # the commit arrives after the fence
+    await assert_survives(ticket, new)
+    await new.write(b"second")
+    assert visible == 1
+    assert await (await cluster.fail_over(new)).values() == [b"first", b"second"]
+
+
+def resend_under_new_number(patch):
+    commit = LeaseWriter._commit
+
+    async def resend(self, attempt):
+        replies = []
+
+        async def observed(seq):
+            replies.append(await attempt(seq))
+            return replies[-1]
+
+        while not replies:
+            await commit(self, observed)
+
+    patch.setattr(LeaseWriter, "_commit", resend)
+
+
+@control(resend_under_new_number, KafkaStorageError, "continues at offset 1")
+@on_loop
+async def test_the_reply_to_a_commit_is_lost(cluster, proxy):
+    node = await cluster.start(TP, database_url=proxy.route(cluster.database_url))
+    await node.write(b"0")
+    proxy.responses.clear()
+    ticket = node.append(b"1")
+    await cluster.until_exists("wal where seq = 2")
+    assert not ticket.is_durable
+    proxy.cut()
+    proxy.restore()
+    await durable(ticket)
+    await node.write(b"2")
+    assert await (await cluster.fail_over(node)).values() == [b"0", b"1", b"2"]
+
+
+class Replicated:
+    """A primary and its standby behind one address, with a link between them that can be cut."""
+
+    def __init__(self, stack, cluster):
+        self.cluster = cluster
+        self.primary = stack.enter_context(Postgres())
+        self.standby = stack.enter_context(Postgres(primary=self.primary))
+        self.address = stack.enter_context(Proxy(self.primary.port))
+        self.primary.require_standby()
+        cluster.database_url = self.address.route(self.primary.create_database())
+
+    def cut_standby(self):
+        self.standby.sql("alter system set primary_conninfo = ''")
+        self.standby.sql("select pg_reload_conf()")
+        while self.standby.sql("select pid from pg_stat_wal_receiver"):
+            pass
+
+    def promote_standby(self):
+        self.primary.stop()
+        self.standby.promote()
+        self.address.target_port = self.standby.port
+        self.cluster.session.close()
+
+
+@pytest.fixture
+def replicated(cluster):
+    with ExitStack() as stack:
+        yield Replicated(stack, cluster)
+
+
+def resolve_by_reading(patch):
+    patch.setattr(writer, "_TOUCH", "select seq, fenced from lease where id = $1")
+
+
+@control(resolve_by_reading, AssertionError, "was lost")
+@on_loop
+async def test_a_commit_that_missed_the_standby_is_not_acknowledged(cluster, replicated):
+    node = await cluster.start(TP)
+    await node.write(b"0")
+    replicated.cut_standby()
+    ticket = node.append(b"1")
+    waiting = "pg_stat_activity where wait_event = 'SyncRep' and application_name = 'ottla'"
+    await cluster.until_exists(waiting)
+    await cluster.sql(f"select pg_cancel_backend(pid) from {waiting}")  # as a timeout does; the commit becomes visible
+    await cluster.until_exists("wal where seq = 2")
+    while not ticket.is_durable and not await cluster.count(waiting):
+        await asyncio.sleep(0.005)
+    replicated.promote_standby()
+    await durable(ticket)
+    await assert_survives(ticket, await cluster.fail_over(node))
+
+
+def ignore_regression(patch):
+    async def resolve(self):
+        async with self._session.use() as connection:
+            await connection.execute("update lease set seq = $2 where id = $1", self.lease, self.confirmed_seq)
+
+    patch.setattr(LeaseWriter, "_resolve", resolve)
+
+
+@control(ignore_regression, AssertionError, "unnoticed")
+@on_loop
+async def test_the_promotion_of_an_asynchronous_standby_is_detected(cluster, replicated):
+    node = await cluster.start(TP)
+    await node.write(b"replicated")
+    replicated.primary.sql("alter system reset synchronous_standby_names")
+    replicated.primary.sql("select pg_reload_conf()")
+    replicated.cut_standby()
+    await node.write(b"lost")
+    replicated.promote_standby()
+    ticket = await settled(node.append(b"after the gap"))
+    assert node.events == ["regression"] and not ticket.is_durable, "the loss went unnoticed"
+
+
+def ignore_object_floor(patch):
+    patch.setattr(collector, "_may_commit", lambda *_: False)
+
+
+@control(ignore_object_floor, KafkaStorageError, "does not exist")
+@on_loop
+async def test_an_upload_is_delayed_during_collection(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"packed")
+    stored, release = node.hold_next_upload()
+    ticket = node.append(LARGE)
+    await stored.wait()
+    await node.jobs.pack()  # commits an object with a higher number
+    await node.jobs.collector.find_orphans()
+    await node.jobs.collector.collect()
+    release.set()
+    await durable(ticket)
+    assert await (await cluster.fail_over(node)).values() == [b"packed", LARGE]
+
+
+def skip_drain(patch):
+    patch.setattr(LedPartition, "wait_committed", lambda *_: asyncio.sleep(0))
+
+
+@control(skip_drain, KafkaStorageError, "continues at offset 0")
+@on_loop
+async def test_a_handover_begins_during_an_upload(cluster):
+    old, new = await cluster.start(TP), await cluster.start()
+    stored, release = old.hold_next_upload()
+    ticket = old.append(LARGE)
+    await stored.wait()
+    resigned = old.log.resign(TP)
+    with pytest.raises(NotLeaderOrFollower):
+        old.append(b"too late")
+    await cluster.sql("select 1")  # lets a handover that does not wait complete
+    if not resigned.is_durable:
+        release.set()
+    await durable(resigned)
+    await new.lead(TP)
+    await new.write(b"next")
+    release.set()
+    await until(lambda: old.log.confirmed_seq)
+    assert await (await cluster.fail_over(new)).values() == [LARGE, b"next"]
+    assert ticket.is_durable
+
+
+def use_kafkas_snapshot(patch):
+    load = restore.load_checkpoint
+
+    def load_last_batches(data, epochs, producers):
+        load(data, epochs, producers)
+        producers.load(decode_snapshot(encode_snapshot(producers)), 0)
+
+    patch.setattr(restore, "load_checkpoint", load_last_batches)
+
+
+@control(use_kafkas_snapshot, OutOfOrderSequenceNumber, "sent sequence 0")
+@on_loop
+async def test_five_retries_follow_a_seal_and_a_crash(cluster):
+    def send(node):
+        return [node.append(b"v", producer_id=7, producer_epoch=0, base_sequence=number) for number in range(5)]
+
+    old = await cluster.start(TP)
+    await durable(send(old)[-1])
+    await old.seal()
+    retries = send(await cluster.fail_over(old))
+    assert [(one.is_duplicate, one.is_durable, one.base_offset) for one in retries] == [
+        (True, True, n) for n in range(5)
+    ]
