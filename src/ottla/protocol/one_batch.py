@@ -181,6 +181,13 @@ def read_one_batch(reader: FrameReader, behind_bytes: i64 = 0) -> OneBatch | Non
     return asked
 
 
+def read_timeout_ms(reader: FrameReader) -> int:
+    """Return the timeout of the reader's next frame, which `read_one_batch` has accepted."""
+    front = reader.front(0)
+    body_at: i64 = CLIENT_ID_AT + 2 + max(i64(read_i16_be(front, CLIENT_ID_AT)), 0)
+    return int(read_i32_be(front, body_at + 4))  # at the same position in plain and flexible versions
+
+
 def _read_plain(front: bytes, version: i64, body_at: i64, behind_bytes: i64) -> OneBatch | None:
     if read_i16_be(front, body_at) != -1 or read_i32_be(front, body_at + 8) != 1:
         return None

@@ -22,8 +22,10 @@ from ottla.acls import Operation, Resource
 from ottla.broker.broker import Topic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.clock import Timer
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
+from ottla.dialects.kafka.handlers.produce_fast_path import start_commit_timeout
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled
 from ottla.engine import Ticket
 from ottla.errors import (
@@ -41,6 +43,7 @@ from ottla.errors import (
     PolicyViolation,
     RecordListTooLarge,
     RecordValidationFailed,
+    RequestTimedOut,
     TopicAuthorizationFailed,
     TransactionalIdAuthorizationFailed,
     UnknownTopicId,
@@ -145,6 +148,7 @@ class _Produce:
         "_merger",
         "_refusal",
         "_response",
+        "_timeout_ms",
         "_transactional_id",
         "_unflushed",
         "transaction",
@@ -152,6 +156,7 @@ class _Produce:
 
     def __init__(self, request: ProduceRequest, context: RequestContext) -> None:
         self._acks = request.acks
+        self._timeout_ms = request.timeout_ms
         self._context = context
         self._transactional_id = request.transactional_id
         self._refusal: KafkaError | None = None
@@ -265,7 +270,10 @@ class _Produce:
             return None
         if not self._unflushed:
             return self._response
-        return _FlushWait(self._response, self._unflushed).deferred
+        wait, broker = _FlushWait(self._response, self._unflushed), self._context.broker
+        if broker.leadership is not None:
+            wait.timer = start_commit_timeout(broker, self._timeout_ms, wait.complete)
+        return wait.deferred
 
 
 def _chunks(
@@ -386,10 +394,11 @@ def _close_on_error(response: ProduceResponse) -> None:
 class _FlushWait:
     """A complete response that waits until its appends are durable."""
 
-    __slots__ = ("_response", "_unflushed", "_waiting_count", "deferred")
+    __slots__ = ("_response", "_unflushed", "_waiting_count", "deferred", "timer")
 
     def __init__(self, response: ProduceResponse, unflushed: Sequence[tuple[PartitionProduceResponse, Ticket]]) -> None:
         self.deferred = DeferredResponse()
+        self.timer: Timer | None = None
         self._response = response
         self._unflushed = unflushed
         self._waiting_count = len(unflushed)
@@ -398,11 +407,15 @@ class _FlushWait:
 
     def _on_settled(self) -> None:
         self._waiting_count -= 1
-        if self._waiting_count:
-            return
+        if not self._waiting_count and not self.deferred.is_complete:
+            self.complete()
+
+    def complete(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
         for result, ticket in self._unflushed:
-            if ticket.error is not None:
-                result.error_code = error_code(ticket.error)
+            if not ticket.is_durable:
+                result.error_code = error_code(ticket.error or RequestTimedOut())
                 result.base_offset = NO_OFFSET
                 result.log_append_time_ms = NO_TIMESTAMP_MS
                 result.log_start_offset = NO_OFFSET

@@ -6,20 +6,25 @@ that cannot be appended stays in the receive buffer, and the general path (`prod
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, final
 
 from librt.strings import BytesWriter
 
 from ottla.acls import Operation, Resource
+from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
+from ottla.clock import Timer
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.engine import Ticket
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.errors import KafkaError, KafkaStorageError, RequestTimedOut
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
 from ottla.protocol.connection import FrameReader
-from ottla.protocol.one_batch import OneBatch, read_one_batch
+from ottla.protocol.one_batch import OneBatch, read_one_batch, read_timeout_ms
 
+MIN_TIMEOUT_MS: Final = 1_000
+"""Kafka ignores the timeout for acks=1, so such requests may carry one that no upload could meet."""
 RUN_REQUESTS: Final = 16
 """The maximum number of requests in a run."""
 INFLATE_LIMIT: Final = 1024 * 1024
@@ -30,12 +35,13 @@ INFLATE_LIMIT: Final = 1024 * 1024
 class AppendedRun:
     """Requests whose batches have been appended."""
 
-    __slots__ = ("_deferred", "_requests", "_settled", "_tickets")
+    __slots__ = ("_deferred", "_requests", "_settled", "_tickets", "_timer")
 
     def __init__(self, requests: list[OneBatch], tickets: list[Ticket]) -> None:
         self._requests = requests
         self._tickets = tickets
         self._settled = 0
+        self._timer: Timer | None = None
         self._deferred: DeferredResponse | None = None
 
     @property
@@ -57,14 +63,15 @@ class AppendedRun:
         return True
 
     def encode(self) -> bytes:
-        """Return the response frames of a settled run."""
+        """Return the response frames of a run that has settled or timed out."""
         out = BytesWriter()
         for index in range(len(self._tickets)):
             request, ticket = self._requests[index], self._tickets[index]
-            if ticket.error is None:
+            if ticket.is_durable:
                 request.write_response(out, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset, 0)
             else:
-                request.write_response(out, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, error_code(ticket.error))
+                code = error_code(ticket.error or RequestTimedOut())
+                request.write_response(out, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, code)
         return out.getvalue()
 
     def defer(self) -> DeferredResponse:
@@ -76,9 +83,23 @@ class AppendedRun:
     def _complete_if_settled(self) -> None:
         if not self.is_settled():
             self._tickets[self._settled].on_done(self._complete_if_settled)
-        elif self._deferred is not None:
+        else:
+            self._complete()
+
+    def expire_after(self, broker: Broker, timeout_ms: int) -> None:
+        self._timer = start_commit_timeout(broker, timeout_ms, self._complete)
+
+    def _complete(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._deferred is not None and not self._deferred.is_complete:
             self._deferred.frame = [self.encode()]
             self._deferred.complete(None)
+
+
+def start_commit_timeout(broker: Broker, timeout_ms: int, expire: Callable[[], None]) -> Timer:
+    """Limit a response's wait for a cluster's services, as Kafka limits that for replicas. The append stays pending."""
+    return broker.timers.call_at(broker.clock.monotonic() + max(timeout_ms, MIN_TIMEOUT_MS) / 1000, expire)
 
 
 def append_run(reader: FrameReader, context: RequestContext, max_requests: int) -> AppendedRun | None:
@@ -98,9 +119,14 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
         requests.append(following)
         position += following.frame_bytes
     tickets = _append(requests, partition, reader, context)
+    if not tickets:
+        return None
+    run = AppendedRun(requests, tickets)
+    if partition.lease is not None and not run.is_settled():
+        run.expire_after(context.broker, read_timeout_ms(reader))
     for index in range(len(tickets)):
         reader.skip(requests[index].frame_bytes)
-    return AppendedRun(requests, tickets) if tickets else None
+    return run
 
 
 def _find_partition(request: OneBatch, context: RequestContext) -> Partition | None:
