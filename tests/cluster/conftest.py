@@ -44,3 +44,10 @@ def store_url(seaweedfs):
 @pytest.fixture
 def cluster_settings(database_url, store_url):
     return {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
+
+
+@pytest.fixture(autouse=True)
+def safeguard(request, monkeypatch):
+    """Applies the parameter of `safeguards.control`."""
+    if remove := getattr(request, "param", None):
+        remove(monkeypatch)

@@ -47,6 +47,9 @@ class Restartable:
             await socket.close()
         await self.stop()
 
+    def connect(self, on_lost=lambda: None):
+        return Connection(self, on_lost)
+
     async def fail(self):
         self.generation += 1
         self.is_up.clear()

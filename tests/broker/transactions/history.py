@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ottla.errors import InvalidProducerEpoch, KafkaError, ProducerFenced
-from tests.broker.transactions.harness import PARTITIONS, Connection
+from tests.broker.transactions.harness import PARTITIONS
 from tests.support.transactions import PROTOCOLS, CommittedReader, WireProducer, retrying
 
 COMMITTED, NOT_COMMITTED, UNKNOWN = "committed", "not committed", "unknown"
@@ -69,8 +69,8 @@ class History:
             raise ApplicationCrash
 
     async def _work(self, name):
-        connection = Connection(self.broker, self._maybe_crash)
-        reader = CommittedReader(Connection(self.broker), ord(name) % PARTITIONS)
+        connection = self.broker.connect(self._maybe_crash)
+        reader = CommittedReader(self.broker.connect(), ord(name) % PARTITIONS)
         try:
             while self._is_running:
                 with suppress(ApplicationCrash):

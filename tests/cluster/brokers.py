@@ -1,0 +1,90 @@
+"""A cluster of `ottla serve` processes on loopback."""
+
+import shutil
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.cluster.services import free_ports
+from tests.interop.brokers import OttlaBroker
+
+LEASE_SECONDS = 3
+
+
+class Node(OttlaBroker):
+    """A broker that loses its cache when it is killed."""
+
+    def __init__(self, folder, port, *settings):
+        super().__init__(folder, *settings)
+        self.address = f"127.0.0.1:{port}"
+        self.earlier_output = ""
+
+    @property
+    def is_running(self):
+        return self._process is not None
+
+    def start(self):
+        if self._log.exists():
+            self.earlier_output += self.printed
+        super().start()
+
+    def kill(self):
+        super().kill()
+        shutil.rmtree(self.data, ignore_errors=True)
+
+    def pause(self):
+        self._process.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        self._process.send_signal(signal.SIGCONT)
+
+
+class Cluster:
+    """Three brokers with the interface of one interop broker. Leaving the block fails if any logged a traceback."""
+
+    def __init__(self, folder, services, *settings, node_ids=(1, 2, 3)):
+        shared = {"ottla.cluster.lease.ms": LEASE_SECONDS * 1000, **services}
+        settings = (*(f"{name}={value}" for name, value in shared.items()), *settings)
+        self.nodes = [
+            Node(folder / str(node_id), port, f"node.id={node_id}", *settings)
+            for node_id, port in zip(node_ids, free_ports(len(node_ids)), strict=True)
+        ]
+        self.address = self.nodes[0].address
+        self.addresses = ",".join(node.address for node in self.nodes)
+        self._kills = 0
+
+    def __enter__(self):
+        try:
+            self.start()
+        except BaseException:
+            self.destroy()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        self.destroy()
+        output = "".join(f"--- {node.address}\n{node.earlier_output}{node.printed}" for node in self.nodes)
+        print(output)
+        assert "Traceback" not in output
+
+    def start(self):
+        """Start all stopped brokers at the same time."""
+        with ThreadPoolExecutor(len(self.nodes)) as pool:
+            list(pool.map(Node.start, [node for node in self.nodes if not node.is_running]))
+
+    def stop(self):
+        with ThreadPoolExecutor(len(self.nodes)) as pool:
+            list(pool.map(Node.stop, self.nodes))
+
+    def restart(self):
+        self.stop()
+        self.start()
+
+    def kill(self):
+        """Kill one broker, a different one each time."""
+        self._kills += 1
+        self.nodes[self._kills % len(self.nodes)].kill()
+
+    def destroy(self):
+        for node in self.nodes:
+            if node.is_running:
+                node.kill()

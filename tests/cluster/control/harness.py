@@ -1,0 +1,116 @@
+"""Several real brokers in the test's event loop, each behind its own proxy to PostgreSQL."""
+
+import asyncio
+import functools
+import inspect
+from contextlib import AsyncExitStack
+
+from ottla.client import Admin
+from ottla.cluster.errors import ClusterError
+from ottla.config.broker_config import BrokerConfig
+from ottla.model import TopicPartition
+from ottla.server import Server
+from tests.cluster.proxy import Proxy
+from tests.cluster.routing import RoutedConnection
+from tests.support.wire import room_at
+
+SETTINGS = {
+    "listeners": "PLAINTEXT://127.0.0.1:0",
+    "offsets.topic.num.partitions": "1",
+    "transaction.state.log.num.partitions": "1",
+    "ottla.cluster.lease.ms": "60000",
+}
+SHORT_LEASE = {"ottla.cluster.lease.ms": "1500"}
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not (result := condition()):
+            await asyncio.sleep(0.01)
+    return result
+
+
+class Node:
+    def __init__(self, server, proxy, room):
+        self.server, self.proxy, self.room = server, proxy, room
+        self.broker, self.control = server.broker, server.control
+        self.lease = self.control.leadership.lease
+        self.id = self.broker.node_id
+
+    def led(self, topic):
+        return [one.topic_partition.partition for one in self.broker.partitions_of(topic) if one.is_led]
+
+
+class Nodes:
+    def __init__(self, folder, postgres, services):
+        self.postgres, self.services = postgres, services
+        self.running = []
+        self.cleanup = AsyncExitStack()
+        self._folder = folder
+        self._starts = 0
+
+    async def start(self, node_id, settings=None):
+        self._starts += 1
+        proxy = self.cleanup.enter_context(Proxy(self.postgres.port))
+        own = {
+            "node.id": str(node_id),
+            "log.dirs": str(self._folder / str(self._starts)),
+            "ottla.cluster.database": proxy.route(self.services["ottla.cluster.database"]),
+        }
+        server = Server(BrokerConfig.from_properties(SETTINGS | self.services | own | (settings or {})))
+        await server.start()
+        node = Node(server, proxy, await self.cleanup.enter_async_context(room_at(server.address)))
+        self.running.append(node)
+        return node
+
+    async def start_all(self, count, settings=None):
+        return await asyncio.gather(*(self.start(node_id, settings) for node_id in range(1, count + 1)))
+
+    async def stop(self, node):
+        self.running.remove(node)
+        await node.server.stop(0.5)
+
+    async def crash(self, node):
+        """End a broker without any further write to the database."""
+        node.proxy.cut()
+        node.control._fail(ClusterError("crashed by the test"))
+        await self.stop(node)
+
+    async def expire(self, node):
+        """Do what the peers would do at the end of the lease."""
+        await self.sql(f"update ottla.lease set fenced = true where node_id = {node.id}")
+        for other in self.running:
+            other.control._keeper.watch_now()
+
+    async def sql(self, statement):
+        return await asyncio.to_thread(self.postgres.sql, statement, self.services["ottla.cluster.database"])
+
+    async def admin(self, node):
+        return await self.cleanup.enter_async_context(Admin(node.server.address))
+
+    def routed(self):
+        connection = RoutedConnection(lambda: [node.server.address for node in self.running])
+        self.cleanup.push_async_callback(connection.close)
+        return connection
+
+    async def move(self, topic, node):
+        """Make `node` the leader of the topic's first partition."""
+        results = await (await self.admin(node)).replicas.reassign({TopicPartition(topic, 0): [node.id]})
+        assert not any(results.values())
+        await until(lambda: 0 in node.led(topic))
+
+
+def clustered(test):
+    """Run an asynchronous test that takes the `nodes` fixture."""
+
+    async def run(nodes, **named):
+        async with nodes.cleanup:
+            try:
+                await test(nodes, **named)
+            finally:
+                for node in list(nodes.running):
+                    await nodes.crash(node)
+
+    wrapper = functools.wraps(test)(lambda **named: asyncio.run(run(**named)))
+    wrapper.__signature__ = inspect.signature(test)
+    return wrapper

@@ -1,0 +1,186 @@
+"""Brokers, PostgreSQL and the store fail under load. Nothing acknowledged is lost, duplicated, reordered or partial.
+
+librdkafka writes numbered records and follows them, while the transaction history checker runs its own producers.
+At the end all brokers and caches are destroyed, and brokers with other ids must serve the same data.
+"""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from random import Random
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from ottla.client import sync
+from tests.broker.transactions.harness import PARTITIONS
+from tests.broker.transactions.history import COMMITTED, History
+from tests.cluster.brokers import LEASE_SECONDS, Cluster
+from tests.cluster.proxy import Proxy
+from tests.cluster.routing import RoutedConnection
+from tests.cluster.services import Postgres
+
+TOPIC = "numbers"
+NUMBERED_PARTITIONS = 6
+BURST = 1000
+"""Records per partition, three times a second: enough to need the store as well as the database."""
+WAIT_SECONDS = 90
+CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500}
+SETTINGS = ("offsets.topic.num.partitions=6", "transaction.state.log.num.partitions=6")
+
+
+class Numbers:
+    """Writes 0, 1, 2 and so on to every partition, so that each record's value must equal its offset."""
+
+    def __init__(self):
+        self.sent = 0
+        self.should_stop, self.is_complete = threading.Event(), threading.Event()
+
+    def write(self, addresses):
+        failures = []
+        reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failures.append(error)}
+        producer = Producer({**CLIENT, **reports, "bootstrap.servers": addresses, "enable.idempotence": True})
+        try:
+            while not self.should_stop.wait(0.3):
+                if len(producer) < 10 * BURST * NUMBERED_PARTITIONS:
+                    for partition in range(NUMBERED_PARTITIONS):
+                        for number in range(self.sent, self.sent + BURST):
+                            producer.produce(TOPIC, b"%200d" % number, partition=partition)
+                    self.sent += BURST
+                producer.poll(0)
+            assert (producer.flush(WAIT_SECONDS), failures[:3]) == (0, [])
+        finally:
+            self.is_complete.set()
+
+    def verify(self, addresses):
+        settings = {"group.id": "reader", "enable.auto.commit": False, "auto.offset.reset": "error", "check.crcs": True}
+        partitions = [TopicPartition(TOPIC, number, 0) for number in range(NUMBERED_PARTITIONS)]
+        positions, progressed_at = [0] * NUMBERED_PARTITIONS, time.monotonic()
+        with closing(Consumer({**CLIENT, **settings, "bootstrap.servers": addresses})) as consumer:
+            consumer.assign(partitions)
+            while not self.is_complete.is_set() or min(positions) < self.sent:
+                assert time.monotonic() - progressed_at < WAIT_SECONDS, f"stuck at {positions} of {self.sent}"
+                for record in consumer.consume(10_000, 0.1):
+                    assert not record.error()
+                    assert int(record.value()) == record.offset() == positions[record.partition()]
+                    positions[record.partition()] += 1
+                    progressed_at = time.monotonic()
+            assert {consumer.get_watermark_offsets(one, WAIT_SECONDS) for one in partitions} == {(0, self.sent)}
+
+
+class Chaos:
+    """The system under test, with the interface that `History` expects of a broker."""
+
+    FAULTS = ("kill", "pause", "terminate", "restart_database", "promote_standby", "break_store")
+
+    def __init__(self, cleanup, folder, seaweedfs, seed):
+        self.dice = Random(seed)
+        self.on_request = lambda: None
+        self._enter, self._folder = cleanup.enter_context, folder
+        self._primary = self._enter(Postgres())
+        database_url = self._primary.create_database()
+        self._add_standby()
+        self._database = self._enter(Proxy(self._primary.port))
+        self._store = self._enter(Proxy(int(seaweedfs.endpoint.rpartition(":")[2])))
+        self._services = {
+            "ottla.cluster.database": self._database.route(database_url),
+            "ottla.cluster.store": self._store.route(seaweedfs.create_store()),
+        }
+        self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS))
+        self._schedule, self.connections = [], []
+        self.room = self.connect()
+
+    def connect(self, on_lost=lambda: None):
+        self.connections.append(RoutedConnection(self._addresses, on_lost))
+        return self.connections[-1]
+
+    def _addresses(self):
+        self.on_request()
+        return self.cluster.addresses.split(",")
+
+    async def fail(self):
+        self._schedule = self._schedule or self.dice.sample(self.FAULTS, len(self.FAULTS))
+        fault = self._schedule.pop()
+        print(time.strftime("%X"), fault)
+        await asyncio.to_thread(getattr(self, fault))
+        await asyncio.sleep(self.dice.uniform(0, 1))  # the next fault may hit the recovery
+
+    def kill(self):
+        self.cluster.kill()
+        self.cluster.start()
+
+    def pause(self):
+        node = self.dice.choice(self.cluster.nodes)
+        node.pause()
+        time.sleep(LEASE_SECONDS * 1.5)
+        node.resume()
+
+    def terminate(self):
+        self.dice.choice(self.cluster.nodes).restart()
+
+    def restart_database(self):
+        self._primary.stop()
+        time.sleep(self.dice.uniform(0, LEASE_SECONDS * 1.5))
+        self._primary.start()
+        self._primary.require_standby()
+
+    def promote_standby(self):
+        self._primary.stop()
+        self._primary = self._standby
+        self._primary.promote()
+        self._add_standby()
+        self._database.target_port = self._primary.port
+
+    def break_store(self):
+        self._store.responses.clear()  # uploads succeed without the brokers knowing
+        time.sleep(0.5)
+        self._store.cut()
+        time.sleep(1)
+        self._store.restore()
+
+    def replace_all_brokers(self):
+        self.cluster.destroy()
+        self.cluster = self._enter(Cluster(self._folder, self._services, *SETTINGS, node_ids=(4, 5, 6)))
+
+    def _add_standby(self):
+        self._standby = self._enter(Postgres(primary=self._primary))
+        self._primary.require_standby()
+
+
+async def disconnecting(chaos, work):
+    try:
+        return await work
+    finally:
+        for connection in chaos.connections:
+            await connection.close()
+
+
+@pytest.mark.parametrize(("rounds", "at_least"), [(1, 50_000), pytest.param(8, 1_000_000, marks=pytest.mark.soak)])
+def test_acknowledged_data_survives(tmp_path, seaweedfs, rounds, at_least):
+    with ExitStack() as cleanup:
+        chaos, numbers = Chaos(cleanup, tmp_path, seaweedfs, seed=rounds), Numbers()
+        with sync.Admin(chaos.cluster.address) as admin:
+            configs = {"min.insync.replicas": "2", "segment.bytes": str(4 << 20)}
+            admin.create_topic(TOPIC, partitions=NUMBERED_PARTITIONS, replication_factor=3, configs=configs)
+            admin.create_topic("t", partitions=PARTITIONS)
+        pool = cleanup.enter_context(ThreadPoolExecutor())
+        clients = [pool.submit(work, chaos.cluster.addresses) for work in (numbers.write, numbers.verify)]
+        try:
+            history = asyncio.run(disconnecting(chaos, History(chaos).run(rounds * len(Chaos.FAULTS))))
+        finally:
+            numbers.should_stop.set()
+        for client in clients:
+            client.result()
+        assert history.violations == []
+
+        chaos.replace_all_brokers()
+
+        numbers.verify(chaos.cluster.addresses)
+        asyncio.run(disconnecting(chaos, history._check()))
+        assert history.violations == []
+    records, commits = numbers.sent * NUMBERED_PARTITIONS, sum(one.outcome == COMMITTED for one in history.attempts)
+    print(f"verified {records} records and {len(history.attempts)} transactions, {commits} of them committed")
+    assert records >= at_least
+    assert commits >= rounds * len(Chaos.FAULTS)
