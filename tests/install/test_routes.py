@@ -28,6 +28,8 @@ def assert_works(run, directory, build):
     """Every codec is compressed and decompressed by the installation, and by librdkafka."""
     shutil.rmtree(directory / "source")
     assert build in run("venv/bin/ottla --version")
+    assert "127.0.0.1:" in run("ottla run -- printenv KAFKA_BOOTSTRAP_SERVERS")
+    assert "ottla.testing.plugin" in run("grep -A1 pytest11 venv/lib/*/site-packages/ottla-*/entry_points.txt")
     words = [directory / "venv/bin/ottla", "serve", "--data", directory / "data", "--listen", "127.0.0.1:0"]
     with serving(words, environment()) as address:
         run(f"ottla ready -b {address} --timeout 60")

@@ -103,11 +103,13 @@ def test_an_open_transaction_is_aborted(broker, new_producer, end):
 
 
 def test_transaction_markers_are_not_lag(broker, new_producer, new_consumer):
-    producer, consumer = new_producer({"transactional.id": "tx"}), new_consumer()
+    producer = new_producer({"transactional.id": "tx"})
     producer.init_transactions(60)
+    broker.advance(8 * DAY)  # the transactional id must survive
     producer.begin_transaction()
     send(producer, b"x")
     producer.commit_transaction(60)
+    consumer = new_consumer()
     message = receive(consumer, b"x")
     with pytest.raises(WaitTimeout, match=r"saw lag 1 \(t-0: 1\)"):
         broker.wait_for_zero_lag("g", timeout=0)

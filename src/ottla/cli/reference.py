@@ -64,7 +64,7 @@ def cli_page() -> str:
 
 def leaf_commands() -> Iterator[tuple[str, click.Context]]:
     """Yield the path (`topics create`) and context of every runnable command, in registry order."""
-    root = click.Context(cli, info_name="ottla")
+    root = click.Context(cli, info_name="ottla", **cli.context_settings)
     for name in COMMANDS:
         command = cli.get_command(root, name)
         assert command is not None

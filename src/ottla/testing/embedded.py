@@ -38,9 +38,10 @@ DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
     "offsets.topic.num.partitions": 1,
     "transaction.state.log.num.partitions": 1,
     "share.coordinator.state.topic.num.partitions": 1,
-    # A short `advance` reaches the next check, and a long one closes no connection.
+    # A short `advance` reaches the next check, and a long one does not break live clients.
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 100,
     "offsets.retention.check.interval.ms": 1000,
+    "transactional.id.expiration.ms": 2**31 - 1,
     "connections.max.idle.ms": -1,
 }
 
