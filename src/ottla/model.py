@@ -69,6 +69,16 @@ class IsolationLevel(IntEnum):
     READ_COMMITTED = 1
 
 
+class AcknowledgeType(IntEnum):
+    """What a share consumer does with an acquired offset. A gap is an offset without a record."""
+
+    GAP = 0
+    ACCEPT = 1
+    RELEASE = 2
+    REJECT = 3
+    RENEW = 4
+
+
 class TimestampType(IntEnum):
     """The source of a batch's timestamps; the value is the bit in the batch attributes."""
 

@@ -158,6 +158,7 @@ class Server:
             state=parts.state,
             metadata=parts.metadata,
             membership=parts.membership,
+            offload=self._offload,
             create_peers=self._create_local_peers if parts.control is None else parts.control.create_peers,
             leadership=None if parts.control is None else parts.control.leadership,
             timers=self.timers,

@@ -17,7 +17,7 @@ from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.features import SUPPORTED_FEATURES, FeatureRange
 from ottla.broker.metadata.image import MetadataView, TopicImage
-from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, check_not_internal
+from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, SHARE_GROUP_STATE_TOPIC, check_not_internal
 from ottla.broker.partition import Partition, PartitionRead
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.peers import Peers
@@ -33,6 +33,7 @@ from ottla.engine import (
     EpochEndOffset,
     LogDirectories,
     Membership,
+    Offload,
     RecordLog,
     Shard,
     Ticket,
@@ -65,13 +66,16 @@ if TYPE_CHECKING:
     from ottla.broker.groups.coordinator import GroupCoordinator
     from ottla.broker.leadership import Leadership
     from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+    from ottla.broker.runtime.peer_calls import PeerCalls
     from ottla.broker.runtime.shards import ShardServices, ShardSet
+    from ottla.broker.share.coordinator import ShareCoordinator
+    from ottla.broker.share.manager import ShareManager
     from ottla.broker.transactions.coordinator import TransactionCoordinator
     from ottla.broker.transactions.participant import Participant
 
 _log = logging.getLogger(__name__)
 
-COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC)
+COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC)
 
 
 class Topic:
@@ -111,6 +115,7 @@ class Broker:
         membership: Membership,
         timers: Timers,
         clock: Clock,
+        offload: Offload,
         create_peers: Callable[[Broker], Peers],
         leadership: Leadership | None = None,
         is_read_only: bool = False,
@@ -125,6 +130,7 @@ class Broker:
         self._lease = None if leadership is None else leadership.lease
         self.clock = clock
         self.timers = timers
+        self.offload = offload
         self.time_slices = TimeSlices(timers, clock)
         self.fetch_sessions = FetchSessions(
             clock,
@@ -141,6 +147,8 @@ class Broker:
         self._directories = directories
         self._transactions: TransactionCoordinator | None = None
         self._participant: Participant | None = None
+        self._share_coordinator: ShareCoordinator | None = None
+        self._shares: ShareManager | None = None
         self._state = state
         self._is_closed = False
         self._fetch_max_bytes = self.config.fetch_max_bytes
@@ -198,6 +206,36 @@ class Broker:
 
             self._participant = Participant(self, self.peers)
         return self._participant
+
+    @property
+    def share_coordinator(self) -> ShareCoordinator:
+        """The store of share groups' delivery state."""
+        if self._share_coordinator is None:
+            from ottla.broker.share.coordinator import ShareCoordinator
+
+            self._share_coordinator = ShareCoordinator(self, self._shard_services(), is_read_only=self._is_read_only)
+        return self._share_coordinator
+
+    @property
+    def shares(self) -> ShareManager:
+        """The partition leader's side of share groups."""
+        if self._shares is None:
+            from ottla.broker.share.manager import ShareManager
+
+            self._shares = ShareManager(self)
+        return self._shares
+
+    def share_calls(self, is_wanted: Callable[[], bool]) -> PeerCalls:
+        """Return the peer calls for a share partition or group shard, which are retried while `is_wanted`."""
+        from ottla.broker.runtime.peer_calls import PeerCalls
+
+        timeout_ms = self.config.integer("share.coordinator.write.timeout.ms")
+        return PeerCalls(self.peers, self.timers, self.clock, timeout_ms, is_wanted)
+
+    def on_disconnect(self, connection: object) -> None:
+        """Close the share sessions of a connection."""
+        if self._shares is not None:
+            self._shares.on_disconnect(connection)
 
     def _shard_services(self) -> ShardServices:
         from ottla.broker.runtime.shards import ShardServices
@@ -372,15 +410,22 @@ class Broker:
             except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
                 _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
         self._fetch_reader.notify(topic.partitions)
+        if self._shares is not None:
+            for partition in topic.partitions:
+                self._shares.drop(partition, UnknownTopicOrPartition())
 
     def on_leadership_lost(self, partition: Partition) -> None:
         """End the waits for a partition that this broker no longer serves."""
+        if self._shares is not None:
+            self._shares.drop(partition, NotLeaderOrFollower())
         self._fetch_reader.notify([partition])
 
     def _on_advance(self, changed: TopicPartition) -> None:
         topic = self._topics.get(changed.topic)
         if topic is not None and changed.partition < len(topic.partitions):
             partition = topic.partitions[changed.partition]
+            if self._shares is not None:
+                self._shares.on_advance(partition)
             if self._fetch_reader.is_watched(partition):
                 self._fetch_reader.notify([partition])
 
@@ -401,6 +446,8 @@ class Broker:
         """Return the coordinator shards of one of `COORDINATOR_TOPICS`."""
         if topic == OFFSETS_TOPIC:
             return self.groups.shards
+        if topic == SHARE_GROUP_STATE_TOPIC:
+            return self.share_coordinator.shards
         return self.transactions.shards
 
     def find_shards(self, topic: str) -> ShardSet[Any] | None:
@@ -433,11 +480,15 @@ class Broker:
                 self.shards_of(name).close()
         if self._groups is not None and deleted:
             self._groups.forget_topics(deleted)
+        if self._share_coordinator is not None and deleted:
+            self._share_coordinator.forget_deleted_topics()
         self.load_coordinators()
 
     def close_coordinators(self) -> None:
         """Unload all shards, so that nothing is appended in the background while the logs close."""
         self._is_closed = True
+        if self._shares is not None:
+            self._shares.close()
         for name in COORDINATOR_TOPICS:
             if name in self._topics:
                 self.shards_of(name).close()
@@ -513,7 +564,10 @@ class Broker:
     def _prepare_shard_append(self, shard: Shard) -> None:
         if self.leadership is not None:  # a shard's timers keep appending while the lease is expired; the commit fences
             return
-        partition = self.partition(shard.topic, shard.partition)
+        self.persist_leader_epoch(self.partition(shard.topic, shard.partition))
+
+    def persist_leader_epoch(self, partition: Partition) -> None:
+        """Write the leader epoch to the metadata log, before it is stored anywhere else."""
         if not partition.is_epoch_written and not self._is_read_only:
             self._prepare_first_append(partition)
 

@@ -6,12 +6,15 @@ import logging
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, TypeVar
 
-from ottla.broker.runtime.peers import AddPartitions, PartitionsReply
+from ottla.broker.runtime.peers import AddPartitions, OffsetReply, PartitionsReply, StateReply
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import wait_for
+from ottla.errors import KafkaError
 from ottla.model import EPOCH_BUMP_VERSION, TopicPartition, TxnMarker
 
 if TYPE_CHECKING:
     from ottla.broker.broker import Broker
+    from ottla.broker.runtime.share_state import StateCall
 
 _log = logging.getLogger(__name__)
 
@@ -32,6 +35,29 @@ class LocalPeers:
         self, marker: TxnMarker, partitions: Collection[TopicPartition], reply: PartitionsReply
     ) -> None:
         self._deliver(self._broker.participant.write_markers(marker, partitions), reply)
+
+    def share_state(self, call: StateCall, reply: StateReply) -> None:
+        self._deliver(self._broker.share_coordinator.serve(call), reply)
+
+    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
+        self._call_soon(lambda: reply(self._end_offset(partition)))
+
+    def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
+        self._deliver(self._produce(partition, batch), reply)
+
+    def _end_offset(self, partition: TopicPartition) -> int | KafkaError:
+        try:
+            return self._broker.partition(*partition).offsets().high_watermark
+        except KafkaError as error:
+            return error
+
+    def _produce(self, partition: TopicPartition, batch: bytes) -> Steps[int | KafkaError]:
+        try:
+            ticket = self._broker.append(self._broker.partition(*partition), memoryview(bytearray(batch)))
+            yield from wait_for(ticket)
+        except KafkaError as error:
+            return error
+        return ticket.base_offset
 
     def _deliver(self, steps: Steps[T], reply: Callable[[T], None]) -> None:
         def run() -> None:

@@ -25,6 +25,7 @@ from ottla.engine import (
 from ottla.errors import (
     FencedLeaderEpoch,
     KafkaError,
+    KafkaStorageError,
     NotLeaderOrFollower,
     OffsetOutOfRange,
     PolicyViolation,
@@ -107,6 +108,16 @@ class PartitionRead:
             if not isinstance(span, (bytes, memoryview)):
                 span.release()
         self.spans = ()
+
+
+def take_bytes(read: PartitionRead) -> bytes:
+    """Return the bytes that were read and release their spans. Raises `KafkaStorageError`."""
+    try:
+        return b"".join(span if isinstance(span, (bytes, memoryview)) else span.read() for span in read.spans)
+    except OSError as error:
+        raise KafkaStorageError(f"a log cannot be read: {error.strerror}") from error
+    finally:
+        read.release()
 
 
 def unknown_read(error: KafkaError) -> PartitionRead:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from ottla.client.producer.batch import Delivery, RecordMetadata, Written
     from ottla.client.producer.producer import Producer, ProducerSettings
     from ottla.client.properties import ClientProperties
+    from ottla.client.share.consumer import ShareConsumer
+    from ottla.client.share.records import ShareRecord
 
 __all__ = [
     "Admin",
@@ -44,6 +46,8 @@ __all__ = [
     "ProducerSettings",
     "RebalanceListener",
     "RecordMetadata",
+    "ShareConsumer",
+    "ShareRecord",
     "TopicPartition",
     "Written",
 ]
@@ -65,6 +69,8 @@ _MODULES: Final = {
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
     "RecordMetadata": "producer.batch",
+    "ShareConsumer": "share.consumer",
+    "ShareRecord": "share.records",
     "Written": "producer.batch",
 }
 

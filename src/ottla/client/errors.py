@@ -5,11 +5,13 @@ They subclass the closest Kafka error, so `except KafkaError` catches both kinds
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from ottla.errors import (
     BrokerNotAvailable,
     InvalidRecord,
+    InvalidRecordState,
     KafkaError,
     NetworkException,
     OffsetOutOfRange,
@@ -90,6 +92,18 @@ class LogTruncated(OffsetOutOfRange):
     def __init__(self, message: str, divergent_offset: int = -1) -> None:
         super().__init__(message)
         self.divergent_offset = divergent_offset
+
+
+class LockLost(InvalidRecordState):
+    """A share consumer's acknowledgement was not confirmed, so records may be delivered again.
+
+    Attributes:
+        records: The affected `ShareRecord`s.
+    """
+
+    def __init__(self, message: str, records: Sequence[Any] = ()) -> None:
+        super().__init__(message)
+        self.records = records
 
 
 class NotAssigned(LookupError):

@@ -82,7 +82,7 @@ def _bootstrap(text: str) -> str:
 
 
 def _offset_reset(text: str) -> str:
-    from ottla.client.consumer.subscription import OffsetReset
+    from ottla.config.offset_reset import OffsetReset
 
     policy = _LIBRDKAFKA_RESETS.get(text, text)
     OffsetReset(policy, lambda: 0)  # validates the policy

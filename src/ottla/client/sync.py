@@ -45,11 +45,13 @@ from ottla.client.producer import producer as async_producer
 from ottla.client.producer.batch import Delivery, RecordMetadata
 from ottla.client.producer.producer import ProducerSettings
 from ottla.client.serializers import Deserializer, Serializer, as_bytes, checked
+from ottla.client.share import consumer as async_share
+from ottla.client.share.records import Deserializers, ShareRecord
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers
 
-__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "shared_loop"]
+__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "ShareConsumer", "shared_loop"]
 
 FEED_BYTES: Final = 1 << 20
 """How far `send_many` reads ahead of the producer's buffer."""
@@ -69,6 +71,17 @@ async def _opened(make: type[OpenedT], *arguments: object, **options: object) ->
 
 async def _invoke(function: Callable[..., T], *arguments: object) -> T:
     return function(*arguments)
+
+
+def _within(loop: LoopThread, block: AbstractAsyncContextManager[None]) -> Iterator[None]:
+    """Enter an asynchronous context on the loop, yield once, and exit it."""
+    loop.run(block.__aenter__())
+    try:
+        yield
+    except BaseException as error:
+        loop.run(block.__aexit__(type(error), error, error.__traceback__))
+        raise
+    loop.run(block.__aexit__(None, None, None))
 
 
 class _Client(ABC):
@@ -219,14 +232,7 @@ class Producer(_Client):
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Run a `with` block as a transaction. See `ottla.client.Producer.transaction`."""
-        block = self._producer.transaction()
-        self._loop.run(block.__aenter__())
-        try:
-            yield
-        except BaseException as error:
-            self._loop.run(block.__aexit__(type(error), error, error.__traceback__))
-            raise
-        self._loop.run(block.__aexit__(None, None, None))
+        yield from _within(self._loop, self._producer.transaction())
 
     def begin_transaction(self) -> None:
         """Blocking form of `ottla.client.Producer.begin_transaction`."""
@@ -505,6 +511,103 @@ class Consumer(_Client):
 
     def _on_loop(self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._loop.is_current else self._loop.run(_invoke(function, *arguments))
+
+
+class ShareConsumer(_Client):
+    """A blocking `ottla.client.ShareConsumer`, which documents the arguments. It connects on creation.
+
+    Raises:
+        ValueError: An address is invalid or the group id is empty.
+        ClusterUnreachable: No bootstrap address responds.
+    """
+
+    def __init__(
+        self,
+        bootstrap: str | Iterable[str],
+        *,
+        group: str,
+        key_deserializer: Deserializer | None = None,
+        value_deserializer: Deserializer | None = None,
+        cluster: ClusterSettings | None = None,
+    ) -> None:
+        self._loop = shared_loop()
+        self._deserializers = Deserializers(key_deserializer, value_deserializer)
+        self._is_closing = False
+        self._consumer = self._loop.run(_opened(async_share.ShareConsumer, bootstrap, group=group, cluster=cluster))
+
+    def subscribe(self, *topics: str) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.subscribe`."""
+        self._loop.run(self._consumer.subscribe(*topics))
+
+    def next_batch(
+        self, timeout_ms: int | None = None, *, max_records: int = async_share.DEFAULT_MAX_RECORDS
+    ) -> list[ShareRecord]:
+        """Blocking form of `ottla.client.ShareConsumer.next_batch`."""
+        self._loop.check_usable()
+        raw: list[ShareRecord] = []
+        is_abandoned = False
+
+        async def take() -> None:
+            taken = await self._consumer.next_batch(timeout_ms, max_records=max_records)
+            if is_abandoned:
+                self._consumer.put_back(*taken)
+            else:
+                raw.extend(taken)
+
+        try:
+            self._loop.run(take())
+            records = self._deserializers.apply(raw)
+        except BaseException as error:
+            is_abandoned = True
+            kept = 1 if hasattr(error, "consumer_record") else 0
+            self._loop.run(_invoke(lambda: self._consumer.put_back(*raw[kept:])))
+            raise
+        if len(records) < len(raw):
+            self.put_back(*raw[len(records) :])
+        return records
+
+    def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
+        """Blocking form of `ottla.client.ShareConsumer.next_record`."""
+        return next(iter(self.next_batch(timeout_ms, max_records=1)), None)
+
+    def __iter__(self) -> Iterator[ShareRecord]:
+        """Iterate over records until the consumer is closed."""
+        try:
+            yield from iter(self.next_record, None)
+        except ClientClosed:
+            if not self._is_closing:
+                raise
+
+    def put_back(self, *records: ShareRecord) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.put_back`."""
+        self._loop.run(_invoke(self._consumer.put_back, *records))
+
+    def accept(self, *records: ShareRecord) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.accept`."""
+        self._loop.run(self._consumer.accept(*records))
+
+    def release(self, *records: ShareRecord) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.release`."""
+        self._loop.run(self._consumer.release(*records))
+
+    def reject(self, *records: ShareRecord) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.reject`."""
+        self._loop.run(self._consumer.reject(*records))
+
+    def renew(self, *records: ShareRecord) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.renew`."""
+        self._loop.run(self._consumer.renew(*records))
+
+    @contextmanager
+    def processing(self, *records: ShareRecord) -> Iterator[None]:
+        """Renew locks during a `with` block, then accept or release. See `ottla.client.ShareConsumer.processing`."""
+        yield from _within(self._loop, self._consumer.processing(*records))
+
+    def close(self) -> None:
+        """Close the consumer, also from another thread or a signal handler. See `ottla.client.ShareConsumer.close`."""
+        if self._loop.is_alive:
+            self._is_closing = True
+            self._loop.run(self._consumer.close())
 
 
 class Admin(_Client):

@@ -42,6 +42,7 @@ PEER_APIS: Final = frozenset(
         ApiKey.ADD_PARTITIONS_TO_TXN,
         ApiKey.WRITE_TXN_MARKERS,
         ApiKey.LIST_OFFSETS,
+        ApiKey.PRODUCE,
         ApiKey.INITIALIZE_SHARE_GROUP_STATE,
         ApiKey.READ_SHARE_GROUP_STATE,
         ApiKey.WRITE_SHARE_GROUP_STATE,
@@ -125,6 +126,8 @@ class _PeerRequests(Interceptor):
         if header.api_key not in PEER_APIS or number < self._latest.get(link, 0):
             raise CloseConnection
         self._latest[link] = number
+        if header.api_key == ApiKey.PRODUCE:  # dead letters; the handler is already concurrent
+            return None
         deferred = DeferredResponse()
         exchange.context.broker.time_slices.run(
             self._handle(exchange), partial(_complete, deferred), partial(_fail, exchange, deferred)

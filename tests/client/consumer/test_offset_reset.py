@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ottla.client import Consumer
-from ottla.client.consumer.subscription import OffsetReset, parse_duration_ms
+from ottla.config.offset_reset import OffsetReset, parse_duration_ms
 
 NOW_MS = 1_000_000_000_000
 

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 import uvloop
 
-from ottla.broker.adapters.value_reader import CHUNK_BYTES, take_bytes
+from ottla.broker.adapters.value_reader import CHUNK_BYTES
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.partition import PartitionRead
+from ottla.broker.partition import PartitionRead, take_bytes
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from ottla.broker.partition import Partition, PartitionRead
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.broker.partition import Partition, take_bytes
+from ottla.errors import KafkaError
 from ottla.model import IsolationLevel
 from ottla.records.reading import RecordReader, split_readable
 
@@ -41,13 +41,3 @@ def read_values(partition: Partition, offset: int) -> ValueChunk:
         values += [record.value or b"" for record in records]
     problem = None if reader.problem is None else reader.problem.error
     return ValueChunk(values, reader.next_fetch_offset, read.size_bytes, problem)
-
-
-def take_bytes(read: PartitionRead) -> bytes:
-    """Return the bytes that were read and release their spans. Raises `KafkaStorageError`."""
-    try:
-        return b"".join(span if isinstance(span, (bytes, memoryview)) else span.read() for span in read.spans)
-    except OSError as error:
-        raise KafkaStorageError(f"a log cannot be read: {error.strerror}") from error
-    finally:
-        read.release()

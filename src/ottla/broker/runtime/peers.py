@@ -8,10 +8,13 @@ a timeout (`Promise`, `ShardLog.wait`), and receivers are idempotent and fence b
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from ottla.errors import KafkaError
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
+
+if TYPE_CHECKING:
+    from ottla.broker.runtime.share_state import ShareState, StateCall
 
 PEER_TIMEOUT_MS: Final = 10_000
 """How long a caller waits before it treats a call as lost; well below the clients' request timeout."""
@@ -19,6 +22,8 @@ PEER_TIMEOUT_MS: Final = 10_000
 PartitionErrors = Mapping[TopicPartition, KafkaError]
 """The partitions that failed. All other partitions of the call succeeded durably."""
 PartitionsReply = Callable[[PartitionErrors], None]
+OffsetReply = Callable[[int | KafkaError], None]
+StateReply = Callable[["ShareState | KafkaError"], None]
 
 
 class AddPartitions(NamedTuple):
@@ -44,3 +49,12 @@ class Peers(Protocol):
         An attempt must not be delivered after a later attempt was acknowledged. KIP-98 producers keep their epoch
         between transactions, so a leader would apply such a marker to the next one, as in Kafka.
         """
+
+    def share_state(self, call: StateCall, reply: StateReply) -> None:
+        """Send one of the five share state requests to the key's coordinator."""
+
+    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
+        """Send ListOffsets for the high watermark."""
+
+    def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
+        """Send Produce, and reply with the durable batch's base offset. A repeated call appends it again."""

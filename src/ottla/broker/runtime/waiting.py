@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Timers
-from ottla.engine import Ticket
+from ottla.engine import Pending, Ticket
 
 T = TypeVar("T")
 
@@ -23,6 +23,15 @@ def wait_for(ticket: Ticket | None) -> Steps[None]:
         if ticket.error is not None:
             raise ticket.error.with_traceback(None)  # a failed log reuses one exception
         yield ticket.on_done
+
+
+def when_available(attempt: Callable[[], T]) -> Steps[T]:
+    """Repeat a storage call until it no longer raises `Pending`."""
+    while True:
+        try:
+            return attempt()
+        except Pending as pending:
+            yield from wait_for(pending.ticket)
 
 
 class Promise(Generic[T]):

@@ -14,7 +14,7 @@ import click
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_time
 from ottla.cli.common.output import Refused, count_text, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.groups import GroupDescription, PartitionLag
+from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.clock import SystemClock
@@ -127,12 +127,15 @@ def reset(
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            await _check_is_idle(admin, name)
+            group = await _find_group(admin, name)
+            _check_is_idle(group)
             rows = await _rows_of(admin, name, topics, partitions)
             times = await _offsets_at_time(admin, to.timestamp_ms, rows)
             changes = [to.in_partition(row, times.get(row.partition)) for row in rows]
             results: Mapping[TopicPartition, KafkaError | None] = {}
-            if not dry_run:
+            if not dry_run and group is not None and group.group_type == SHARE:
+                results = await admin.share_groups.alter_offsets(name, {it.row.partition: it.offset for it in changes})
+            elif not dry_run:
                 offsets = {change.row.partition: OffsetAndMetadata(change.offset) for change in changes}
                 results = await admin.groups.commit(name, offsets)
         _print_changes(changes, results, as_json=as_json)
@@ -146,13 +149,18 @@ def reset(
     run(work())
 
 
-async def _check_is_idle(admin: Admin, name: str) -> None:
+async def _find_group(admin: Admin, name: str) -> GroupDescription | None:
     found = (await admin.groups.describe([name]))[name]
     if isinstance(found, KafkaError) and not isinstance(found, GroupIdNotFound):
         raise found
-    if isinstance(found, GroupDescription) and found.state != EMPTY:
+    return found if isinstance(found, GroupDescription) else None
+
+
+def _check_is_idle(group: GroupDescription | None) -> None:
+    if group is not None and group.state != EMPTY:
         raise Refused(
-            f"group {name!r} is {found.state} with {count_text(len(found.members), 'member')}; stop them first"
+            f"group {group.group_id!r} is {group.state} with {count_text(len(group.members), 'member')}; "
+            "stop them first"
         )
 
 
@@ -239,12 +247,18 @@ def forget(
 ) -> None:
     """Delete a group's committed offsets, for all topics or the given ones.
 
-    The group may have members, as long as none subscribes to those topics.
+    The group may have members, as long as none subscribes to those topics. A share group must be empty.
     """
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            committed = sorted(await admin.groups.committed(name))
+            group = (await admin.groups.describe([name]))[name]
+            is_share = isinstance(group, GroupDescription) and group.group_type == SHARE
+            if is_share and partitions:
+                raise Refused("a share group's offsets can be deleted only for whole topics; omit --partition")
+            committed = sorted(
+                await admin.share_groups.offsets(name) if is_share else await admin.groups.committed(name)
+            )
             chosen = [
                 one
                 for one in committed
@@ -253,7 +267,10 @@ def forget(
             if not chosen:
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
             results: Mapping[TopicPartition, KafkaError | None] = dict.fromkeys(chosen)
-            if not dry_run:
+            if not dry_run and is_share:
+                by_topic = await admin.share_groups.delete_offsets(name, (one.topic for one in chosen))
+                results = {one: by_topic[one.topic] for one in chosen}
+            elif not dry_run:
                 results = await admin.groups.delete_offsets(name, chosen)
         by_name = {str(partition): error for partition, error in results.items()}
         code = report_changes(by_name, "would be forgotten" if dry_run else "forgotten", as_json=as_json)

@@ -23,7 +23,7 @@ from ottla.cli.common.output import (
     say,
 )
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.groups import GroupDescription, MemberDescription, PartitionLag
+from ottla.client.admin.groups import SHARE, GroupDescription, MemberDescription, PartitionLag
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -130,6 +130,8 @@ def _assigned(group: GroupDescription) -> list[TopicPartition]:
 
 
 def _owners(group: GroupDescription) -> Mapping[TopicPartition, MemberDescription]:
+    if group.group_type == SHARE:  # its partitions have no single owner
+        return {}
     return {partition: member for member in group.members for partition in member.assignment or ()}
 
 
@@ -232,7 +234,7 @@ def members(name: str, removed: tuple[str, ...], remove_all: bool, reason: str, 
             if error is None:
                 say(f"{one} removed")
         if as_json:
-            print_json({**_group_json(group), "members": [_member_json(member) for member in group.members]})
+            print_json({**_group_json(group), "members": [_member_json(member, group) for member in group.members]})
         else:
             _print_members(group)
         return failed_rows(results.items())
@@ -268,14 +270,14 @@ def _print_members(group: GroupDescription) -> None:
     )
 
 
-def _member_json(member: MemberDescription) -> dict[str, object]:
+def _member_json(member: MemberDescription, group: GroupDescription) -> dict[str, object]:
     return {
         "member_id": member.member_id,
         "instance_id": member.instance_id,
         "client_id": member.client_id,
         "host": member.client_host,
         "member_epoch": member.member_epoch,
-        "protocol": "classic" if member.speaks_classic else "consumer",
+        "protocol": "classic" if member.speaks_classic else group.group_type,
         "assignment": _partitions_json(member.assignment),
         "target": _partitions_json(member.target),
     }

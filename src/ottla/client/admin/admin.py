@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from ottla.client.admin.groups import Groups
     from ottla.client.admin.quorum import Quorum
     from ottla.client.admin.replicas import Replicas
+    from ottla.client.admin.share_groups import ShareGroups
     from ottla.client.admin.tokens import Tokens
     from ottla.client.admin.transactions import Transactions
     from ottla.client.admin.users import Users
@@ -135,6 +136,13 @@ class Admin:
         from ottla.client.admin.groups import Groups
 
         return Groups(self._cluster)
+
+    @cached_property
+    def share_groups(self) -> ShareGroups:
+        """The offsets of share groups."""
+        from ottla.client.admin.share_groups import ShareGroups
+
+        return ShareGroups(self._cluster)
 
     @cached_property
     def replicas(self) -> Replicas:

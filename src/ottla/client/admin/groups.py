@@ -1,12 +1,14 @@
-"""Group administration (`Admin.groups`) for both group protocols: members, offsets and lag."""
+"""Group administration (`Admin.groups`) for all group types: members, offsets and lag."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
+from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -22,6 +24,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import decode_versioned
+from ottla.protocol.messages import share_group_describe
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -49,6 +52,7 @@ CONSUMER_PROTOCOL: Final = "consumer"
 DEAD: Final = "Dead"
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
+SHARE: Final = "share"
 
 
 class GroupListing(NamedTuple):
@@ -143,12 +147,9 @@ class Groups:
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
         link = CoordinatorLink(self._cluster, group_id)
         try:
-            return await self._describe_consumer(link)
-        except (GroupIdNotFound, UnsupportedVersion):
-            pass  # a classic group, or a broker without KIP-848
-        except KafkaError as error:
-            return error
-        try:
+            for describe in (self._describe_consumer, self._describe_share):
+                with suppress(GroupIdNotFound, UnsupportedVersion):  # another type, or a broker without this one
+                    return await describe(link)
             return await self._describe_classic(link)
         except KafkaError as error:
             return error
@@ -161,6 +162,17 @@ class Groups:
         group = response.groups[0]
         raise_error(group.error_code, group.error_message)
         return _described_consumer(group)
+
+    async def _describe_share(self, link: CoordinatorLink) -> GroupDescription:
+        response = await link.call(
+            ApiKey.SHARE_GROUP_DESCRIBE,
+            share_group_describe.ShareGroupDescribeRequest(group_ids=[link.key]),
+            share_group_describe.ShareGroupDescribeResponse,
+            lambda it: it.groups[0].error_code,
+        )
+        group = response.groups[0]
+        raise_error(group.error_code, group.error_message)
+        return _described_share(group)
 
     async def _describe_classic(self, link: CoordinatorLink) -> GroupDescription:
         request = DescribeGroupsRequest(groups=[link.key])
@@ -296,6 +308,8 @@ class Groups:
     async def lag(self, group_id: str, partitions: Iterable[TopicPartition] = ()) -> list[PartitionLag]:
         """Measure lag from the committed offset, or the log start if that is later, to the high watermark.
 
+        For a share group, `committed` is the start offset, and finished records above it do not count as lag.
+
         Args:
             group_id: The group.
             partitions: Partitions to include even without a committed offset.
@@ -307,12 +321,18 @@ class Groups:
             KafkaError: The committed offsets could not be fetched.
         """
         committed = await self.committed(group_id)
-        asked = sorted({*committed, *partitions})
+        shared: dict[TopicPartition, ShareOffset] = {}
+        if not committed:
+            with suppress(GroupIdNotFound, UnsupportedVersion):
+                shared = await ShareGroups(self._cluster).offsets(group_id)
+        committed |= {key: OffsetAndMetadata(start) for key, (start, _) in shared.items() if start is not None}
+        asked = sorted({*committed, *shared, *partitions})
         beginnings, ends = (
             await self._offsets_at(asked, EARLIEST_TIMESTAMP),
             await self._offsets_at(asked, LATEST_TIMESTAMP),
         )
-        return [_lag(partition, committed.get(partition), beginnings, ends) for partition in asked]
+        rows = [_lag(partition, committed.get(partition), beginnings, ends) for partition in asked]
+        return [_without_finished(row, shared.get(row.partition)) for row in rows]
 
     async def _offsets_at(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
         await self._cluster.load_topics(partition.topic for partition in partitions)
@@ -341,6 +361,35 @@ def _lag(
     )
 
 
+def _without_finished(row: PartitionLag, shared: ShareOffset | None) -> PartitionLag:
+    if shared is None or shared.lag is None or row.lag is None:
+        return row
+    return row._replace(lag=min(row.lag, shared.lag))
+
+
+def _described_share(group: share_group_describe.DescribedGroup) -> GroupDescription:
+    return GroupDescription(
+        group_id=group.group_id,
+        group_type=SHARE,
+        state=group.group_state,
+        protocol_type=SHARE,
+        assignor=group.assignor_name,
+        group_epoch=group.group_epoch,
+        assignment_epoch=group.assignment_epoch,
+        members=[
+            MemberDescription(
+                member_id=member.member_id,
+                instance_id=None,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                assignment=_flat(member.assignment),
+                member_epoch=member.member_epoch,
+            )
+            for member in group.members
+        ],
+    )
+
+
 def _described_consumer(group: DescribedConsumerGroup) -> GroupDescription:
     return GroupDescription(
         group_id=group.group_id,
@@ -366,7 +415,7 @@ def _described_consumer(group: DescribedConsumerGroup) -> GroupDescription:
     )
 
 
-def _flat(assignment: Assignment) -> list[TopicPartition]:
+def _flat(assignment: Assignment | share_group_describe.Assignment) -> list[TopicPartition]:
     return [
         TopicPartition(topic.topic_name, number) for topic in assignment.topic_partitions for number in topic.partitions
     ]

@@ -21,13 +21,14 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
+from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer
 from ottla.clock import Clock, SystemClock
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 

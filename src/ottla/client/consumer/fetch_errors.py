@@ -8,8 +8,9 @@ from typing import Final
 
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_buffer import FetchBuffer
-from ottla.client.consumer.subscription import OffsetReset, PartitionState
+from ottla.client.consumer.subscription import PartitionState
 from ottla.client.retry import Reaction, reaction_to
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 
 SHORT_RETRY_SECONDS: Final = 5.0

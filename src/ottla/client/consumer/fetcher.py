@@ -18,8 +18,9 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSession, SessionRequest, forgotten_rows, topic_rows
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
-from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
+from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.metadata import BrokerAddress
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,

@@ -13,12 +13,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 from ottla.client.cluster import Cluster
-from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
+from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.classic import ClassicMembership
 from ottla.client.group.consumer import ConsumerMembership
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.membership import CLASSIC, GroupSettings, Membership, PollGate, RebalanceListener
 from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FencedMemberEpoch,
     IllegalGeneration,

@@ -15,10 +15,11 @@ from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_errors import FetchErrors
-from ottla.client.consumer.subscription import OffsetReset, PartitionState, Subscription
+from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
 from ottla.client.leaders import call_leaders, no_leader_error
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
+from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, UnsupportedVersion, error_for_code
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey

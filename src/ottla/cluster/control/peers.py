@@ -5,14 +5,26 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
+from typing import Any
 
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import NO_LEADER
-from ottla.broker.runtime.peers import AddPartitions, PartitionErrors, PartitionsReply
+from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
+from ottla.broker.runtime.peers import (
+    PEER_TIMEOUT_MS,
+    AddPartitions,
+    OffsetReply,
+    PartitionErrors,
+    PartitionsReply,
+    StateReply,
+)
+from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
-from ottla.model import TRANSACTION_TOPIC, TopicPartition, TxnMarker
+from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC, TopicPartition, TxnMarker
+from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.messages import list_offsets, produce
 from ottla.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -25,6 +37,7 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
+from ottla.protocol.share_state import add_entry, read_entry
 
 
 class ClusterPeers(LocalPeers):
@@ -103,6 +116,52 @@ class ClusterPeers(LocalPeers):
             reply(_errors(partitions, codes))
 
         self._network.send(node_id, WriteTxnMarkersRequest(markers=[requested]), done)
+
+    def share_state(self, call: StateCall, reply: StateReply) -> None:
+        node_id = self._remote_coordinator(SHARE_GROUP_STATE_TOPIC, call.key.coordinator_key)
+        if node_id is None:
+            super().share_state(call, reply)
+            return
+        request: Any = API[ApiKey(call.operation.value)].request()
+        request.group_id = call.key.group_id
+        fields = call.key._asdict() | call.state._asdict()
+        add_entry(add_entry(request, "topics", fields), "partitions", fields)
+
+        def result(response: Any) -> ShareState | KafkaError:
+            entry = response.results[0].partitions[0]
+            return error_for_code(entry.error_code, entry.error_message) or ShareState.of(*read_entry(entry))
+
+        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+
+    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
+        node_id = self._remote_leader(partition)
+        if node_id is None:
+            super().end_offset(partition, reply)
+            return
+        wanted = list_offsets.ListOffsetsPartition(partition_index=partition.partition, timestamp=LATEST_TIMESTAMP)
+        topic = list_offsets.ListOffsetsTopic(name=partition.topic, partitions=[wanted])
+
+        def result(response: list_offsets.ListOffsetsResponse) -> int | KafkaError:
+            entry = response.topics[0].partitions[0]
+            return error_for_code(entry.error_code) or entry.offset
+
+        request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=[topic])
+        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+
+    def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
+        node_id, topic = self._remote_leader(partition), self._broker.find_topic(partition.topic)
+        if node_id is None or topic is None:
+            super().produce(partition, batch, reply)
+            return
+        records = produce.PartitionProduceData(index=partition.partition, records=batch)
+        data = produce.TopicProduceData(topic_id=topic.topic_id, partition_data=[records])
+
+        def result(response: produce.ProduceResponse) -> int | KafkaError:
+            entry = response.responses[0].partition_responses[0]
+            return _error(entry.error_code) or entry.base_offset
+
+        request = produce.ProduceRequest(acks=-1, timeout_ms=PEER_TIMEOUT_MS, topic_data=[data])
+        self._network.send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
 
     def _remote_leader(self, partition: TopicPartition) -> int | None:
         leader = self._broker.membership.leader_for(partition)

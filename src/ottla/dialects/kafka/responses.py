@@ -64,6 +64,7 @@ class RequestContext:
         """The request's last logged denial, so that the partitions of a topic cause one log line."""
         self.quota: ConnectionQuota | None = None
         """None until the cluster has a client quota."""
+        self.is_disconnected = False
         self.api_key = -1
         self.api_version = api_version
         self.client_id: str | None = None

@@ -162,6 +162,8 @@ class KafkaSession:
         self._reader.close()
         if self._context.authenticator is not None:
             self._context.authenticator.close()
+        self._context.is_disconnected = True
+        self._context.broker.on_disconnect(self._context)
         self._admission.on_disconnect(self._context)
 
     # -- requests -------------------------------------------------------------------------------------------------

@@ -47,6 +47,7 @@ class Bench:
             create_peers=lambda broker: LocalPeers(broker, lambda run: self.timers.call_at(0, run)),
             timers=self.timers,
             clock=self.clock,
+            offload=disk or ManualOffload(),
         )
         self.broker.load_topics()
         self.broker.load_coordinators()

@@ -29,6 +29,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
         "ottla consume orders --from -10 --until end --keys",
         "ottla consume orders payments --from @-1h --until end --json",
         "ottla consume orders --group billing --count 10",
+        "ottla consume jobs --share-group workers",
         r"ottla consume orders --partition 0 --from 0 --until end --format '%t-%p %o %D %k: %s\n'",
     )
 )
@@ -73,6 +74,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
     show_default=True,
     help="The group protocol.",
 )
+@click.option("--share-group", metavar="GROUP", help="Read from this work queue, and accept the printed records.")
 @click.option("-q", "--quiet", is_flag=True, help="Print no summary or progress.")
 @bootstrap_option
 def consume(
@@ -91,12 +93,14 @@ def consume(
     committed: bool,
     group: str | None,
     protocol: str,
+    share_group: str | None,
     quiet: bool,
     bootstrap: str,
 ) -> None:
     """Read records from TOPICs. Offsets are committed only with a group.
 
-    A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME).
+    A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME). A new share
+    group begins at its share.auto.offset.reset setting, by default at the end.
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
@@ -117,6 +121,11 @@ def consume(
     write = _writer(
         template, null_bytes, delimiter, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers
     )
+    if share_group is not None:
+        from ottla.cli.commands.consume.share import ShareReader
+
+        _check_share_options(share_group)
+        run(ShareReader(bootstrap, share_group, write, count, is_quiet=quiet).run(topics))
     properties = client_properties(group="group.id", protocol="group.protocol")
     fetch = properties.fetch_settings(FetchSettings(auto_offset_reset="none"))
     if committed:
@@ -143,9 +152,23 @@ def consume(
     run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet).run(topics, partitions))
 
 
+def _check_share_options(group_id: str) -> None:
+    from ottla.cli.common.client_config import is_given
+
+    if not group_id.strip():
+        raise click.BadParameter("the group id must not be empty", param_hint="--share-group")
+    if any(map(is_given, ("group", "protocol", "partitions", "until"))):
+        raise click.UsageError("--share-group cannot be used with --group, --protocol, --partition or --until")
+    if is_given("start") or is_given("committed"):
+        raise click.UsageError(
+            "--from and --committed do not apply to a share group; set its share.auto.offset.reset or "
+            "share.isolation.level with `ottla configs set`, or use `ottla groups reset`"
+        )
+
+
 def _start_of(reset: str) -> str:
     """Return the --from value that is equivalent to an `auto.offset.reset` policy."""
-    from ottla.client.consumer.subscription import OffsetReset
+    from ottla.config.offset_reset import OffsetReset
 
     if reset.startswith("by_duration"):
         return f"@{OffsetReset(reset, SystemClock().wall_ms).timestamp_ms()}"

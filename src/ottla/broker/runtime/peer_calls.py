@@ -1,0 +1,80 @@
+"""The `Peers` calls of share groups as `Steps`, with timeouts and retries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.share_state import ShareState, StateCall
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import Promise
+from ottla.clock import Clock, Timers
+from ottla.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    KafkaError,
+    NetworkException,
+    NotCoordinator,
+    NotLeaderOrFollower,
+)
+from ottla.model import TopicPartition
+
+BACKOFF_MS: Final = 100
+CONCURRENT_CALLS: Final = 128
+_TRANSIENT: Final = (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
+    NetworkException,
+    NotCoordinator,
+    NotLeaderOrFollower,
+)
+
+T = TypeVar("T")
+Send = Callable[[Callable[[T | KafkaError], None]], None]
+
+
+class PeerCalls(NamedTuple):
+    """A call that has no definite result after `timeout_ms` gives `CoordinatorNotAvailable`."""
+
+    peers: Peers
+    timers: Timers
+    clock: Clock
+    timeout_ms: int
+    is_wanted: Callable[[], bool]
+    """Nothing is sent once this is false, because the caller has lost its role."""
+
+    def state(self, calls: Sequence[StateCall]) -> Steps[list[ShareState | KafkaError]]:
+        return self._call_all([partial(self.peers.share_state, call) for call in calls])
+
+    def end_offsets(self, partitions: Sequence[TopicPartition]) -> Steps[list[int | KafkaError]]:
+        return self._call_all([partial(self.peers.end_offset, partition) for partition in partitions])
+
+    def produce(self, partition: TopicPartition, batch: bytes) -> Steps[list[int | KafkaError]]:
+        return self._call_all([partial(self.peers.produce, partition, batch)])
+
+    def sleep(self, milliseconds: int) -> Steps[None]:
+        return Promise[None]().wait_until(self.timers, self.clock.monotonic() + milliseconds / 1000, None)
+
+    def _call_all(self, sends: Sequence[Send[T]]) -> Steps[list[T | KafkaError]]:
+        deadline = self.clock.monotonic() + self.timeout_ms / 1000
+        unknown = CoordinatorNotAvailable()
+        results: list[T | KafkaError] = [unknown] * len(sends)
+        todo = list(range(len(sends)))
+        while todo and self.is_wanted() and self.clock.monotonic() < deadline:
+            replies: dict[int, Promise[T | KafkaError]] = {index: Promise() for index in todo[:CONCURRENT_CALLS]}
+            del todo[:CONCURRENT_CALLS]
+            for index, reply in replies.items():
+                sends[index](reply.resolve)
+            for index, reply in replies.items():
+                result = yield from reply.wait_until(self.timers, deadline, unknown)
+                if isinstance(result, _TRANSIENT):
+                    todo.append(index)
+                else:
+                    results[index] = result
+            if todo and todo[-1] in replies:
+                yield from self.sleep(BACKOFF_MS)
+            else:  # a long list is limited by its slowest call, not by its length
+                deadline = self.clock.monotonic() + self.timeout_ms / 1000
+        return results

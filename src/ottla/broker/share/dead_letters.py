@@ -1,0 +1,133 @@
+"""Dead letter topics (KIP-1191): one record for each that was rejected or reached its delivery limit.
+
+The `ARCHIVING` state is stored first, then the dead letter, then `ARCHIVED`. A crash can so repeat a dead letter, but
+not lose it. As in Kafka, records are archived without one if the topic is misconfigured.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from ottla.broker.metadata.create_topics import NewTopic
+from ottla.broker.partition import Partition
+from ottla.broker.runtime.peer_calls import PeerCalls
+from ottla.broker.runtime.share_state import ARCHIVING
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import wait_for, when_available
+from ottla.broker.share.host import ShareHost
+from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
+from ottla.broker.share.settings import Rules
+from ottla.broker.share.state_writer import Outcome
+from ottla.broker.share.window import Window
+from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, OffsetOutOfRange
+from ottla.model import IsolationLevel
+from ottla.records.builder import BatchBuilder
+from ottla.records.reading import RecordReader
+from ottla.records.record import Headers, Record
+
+_log = logging.getLogger(__name__)
+
+MAX_LETTERS: Final = 500
+RETRY_MS: Final = 1_000
+TOPIC_SETTING: Final = "errors.deadletterqueue.group.enable"
+REJECTED: Final = "Offset rejected by client."
+EXHAUSTED: Final = "Offset delivery count exceeded the threshold."
+
+Letter = tuple[int, int]
+"""An offset and its delivery count."""
+
+
+class DeadLetters:
+    def __init__(self, broker: ShareHost, group_id: str, source: Partition, calls: PeerCalls) -> None:
+        self._broker = broker
+        self._group_id = group_id
+        self._source = source
+        self._calls = calls
+
+    def archive(self, window: Window, stored: Outcome, rules: Rules) -> Steps[None]:
+        """Write one batch of the window's dead letters once `stored` confirms their state, and archive them."""
+        spans = window.in_state(ARCHIVING)
+        pending = ((offset, span.delivery_count) for span in spans for offset in range(span.start, span.stop))
+        letters = list(islice(pending, MAX_LETTERS))
+        window.has_dead_letters = bool(letters)
+        if not letters or (yield from stored.wait()) is not None:
+            return
+        try:
+            del letters[(yield from self._write(letters, rules)) :]
+        except KafkaError as error:
+            where = {"group": self._group_id, "partition": str(self._source.topic_partition), "offset": letters[0][0]}
+            if error.retriable and not isinstance(error, CorruptMessage):
+                _log.warning("cannot write dead letters, retrying: %s", error, extra=where)
+                yield from self._calls.sleep(RETRY_MS)
+                return
+            _log.error("archiving %d records without dead letters: %s", len(letters), error, extra=where)
+        for offset, _ in letters:
+            window.archive(offset, offset + 1, ARCHIVING)
+
+    def _write(self, letters: Sequence[Letter], rules: Rules) -> Steps[int]:
+        """Write as many as fit in a batch, and return how many."""
+        target = yield from self._find_target(rules.dead_letter_topic)
+        originals: dict[int, Record] = {}
+        if rules.copies_dead_letters:
+            originals, stop = yield from self._read(letters)
+            letters = [letter for letter in letters if letter[0] < stop]
+        builder, now_ms = BatchBuilder(), self._broker.clock.wall_ms()
+        for offset, delivery_count in letters:
+            headers, original = self._headers(offset, delivery_count, rules), originals.get(offset)
+            key, value = (None, None) if original is None else (original.key, original.value)
+            if builder.size_with(now_ms, key, value, headers) > target.config.max_message_bytes:
+                if builder.count:
+                    break
+                key = value = None  # the headers still identify the record
+            builder.append(now_ms, key, value, headers)
+        (result,) = yield from self._calls.produce(target.topic_partition, builder.build())
+        if isinstance(result, KafkaError):
+            raise result
+        return builder.count
+
+    def _find_target(self, name: str) -> Steps[Partition]:
+        broker = self._broker
+        prefix = broker.config.text("errors.deadletterqueue.topic.name.prefix") or ""
+        if not name or not name.startswith(prefix):
+            raise InvalidConfig(f"the name of dead letter topic {name!r} must start with {prefix!r}")
+        if broker.image.topic(name) is None and broker.config.get("errors.deadletterqueue.auto.create.topics.enable"):
+            topic = NewTopic(name, configs=[(TOPIC_SETTING, "true"), ("message.timestamp.type", "CreateTime")])
+            yield from wait_for((yield from broker.metadata.create_topics_in_steps([topic])).ticket)
+        partitions = broker.partitions_of(name)
+        if not partitions or not partitions[0].config.errors_deadletterqueue_group_enable:
+            raise InvalidConfig(f"dead letter topic {name!r} must exist and have {TOPIC_SETTING}=true")
+        return partitions[self._source.topic_partition.partition % len(partitions)]
+
+    def _read(self, letters: Sequence[Letter]) -> Steps[tuple[dict[int, Record], int]]:
+        """Return the original records of the first letters, unless they are gone, and the offset read up to."""
+        start, stop = letters[0][0], letters[-1][0] + 1
+        originals: dict[int, Record] = {}
+        read = LogReader(self._source, self._broker.offload).read
+        with suppress(OffsetOutOfRange, CorruptMessage):
+            chunk = yield from when_available(
+                partial(read, start, stop, MAX_CHUNK_BYTES, IsolationLevel.READ_UNCOMMITTED)
+            )
+            reader, wanted, size = RecordReader(chunk.batches, start), dict(letters), 0
+            while size < MAX_CHUNK_BYTES and (records := reader.next_records()):
+                originals |= {record.offset: record for record in records if record.offset in wanted}
+                size += sum(len(record.value or b"") for record in records)
+                yield
+            return originals, max(start + 1, reader.next_fetch_offset)
+        return originals, start + 1
+
+    def _headers(self, offset: int, delivery_count: int, rules: Rules) -> Headers:
+        topic, partition = self._source.topic_partition
+        values = {
+            "topic": topic,
+            "partition": partition,
+            "offset": offset,
+            "group": self._group_id,
+            "delivery.count": delivery_count,
+            "message": EXHAUSTED if delivery_count >= rules.delivery_limit else REJECTED,
+        }
+        return tuple((f"__dlq.errors.{name}", str(value).encode()) for name, value in values.items())

@@ -1,0 +1,41 @@
+"""What share delivery needs from `Broker`, which documents the members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.partition import Partition
+from ottla.broker.runtime.peer_calls import PeerCalls
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
+from ottla.clock import Clock, Timers
+from ottla.config.broker_config import BrokerConfig
+from ottla.engine import Offload, Ticket
+
+
+class ShareHost(Protocol):
+    clock: Clock
+    timers: Timers
+    time_slices: TimeSlices
+    offload: Offload
+    metadata: MetadataController
+
+    @property
+    def config(self) -> BrokerConfig: ...
+
+    @property
+    def image(self) -> MetadataView: ...
+
+    def partition(self, topic: str, number: int) -> Partition: ...
+
+    def partitions_of(self, topic: str) -> list[Partition]: ...
+
+    def persist_leader_epoch(self, partition: Partition) -> None: ...
+
+    def check_writable(self) -> None: ...
+
+    def create_coordinator_topic(self, name: str) -> Steps[Ticket | None]: ...
+
+    def share_calls(self, is_wanted: Callable[[], bool]) -> PeerCalls: ...

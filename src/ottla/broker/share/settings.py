@@ -1,0 +1,64 @@
+"""The group settings that govern delivery."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.metadata.image import MetadataView
+from ottla.config.group_settings import DEAD_LETTER_TOPIC, GROUP_SETTINGS
+from ottla.config.resource_type import ResourceType
+from ottla.errors import UnsupportedVersion
+from ottla.model import IsolationLevel
+
+FEATURE: Final = "share.version"
+DEAD_LETTER_LEVEL: Final = 2
+
+
+class Rules(NamedTuple):
+    lock_ms: int
+    delivery_limit: int
+    max_locks: int
+    may_renew: bool
+    isolation: IsolationLevel
+    offset_reset: str
+    dead_letter_topic: str
+    copies_dead_letters: bool
+
+
+def check_enabled(view: MetadataView) -> None:
+    if not view.features.get(FEATURE):
+        raise UnsupportedVersion(f"share groups are disabled; upgrade the {FEATURE} feature")
+
+
+class GroupRules:
+    """One group's rules, parsed again when its settings change. The broker's defaults for them are static."""
+
+    def __init__(self, group_id: str, view: MetadataView, settings: GroupSettings) -> None:
+        self._group_id = group_id
+        self._view = view
+        self._settings = settings
+        self._source: tuple[Mapping[str, str], int] = ({}, -1)
+        self._rules: Rules
+
+    def current(self) -> Rules:
+        configs, level = self._view.configs(ResourceType.GROUP, self._group_id), self._view.features.get(FEATURE, 0)
+        if (configs, level) != self._source:
+            self._source, self._rules = (dict(configs), level), self._parse(configs, level)
+        return self._rules
+
+    def _parse(self, configs: Mapping[str, str], level: int) -> Rules:
+        def text(name: str) -> str:
+            return str(configs.get(name, GROUP_SETTINGS[name].default)).strip()
+
+        return Rules(
+            lock_ms=self._settings.integer(self._group_id, "share.record.lock.duration.ms"),
+            delivery_limit=self._settings.integer(self._group_id, "share.delivery.count.limit"),
+            max_locks=self._settings.integer(self._group_id, "share.partition.max.record.locks"),
+            may_renew=text("share.renew.acknowledge.enable").lower() == "true",
+            isolation=IsolationLevel[text("share.isolation.level").upper()],
+            offset_reset=text("share.auto.offset.reset"),
+            dead_letter_topic=text(DEAD_LETTER_TOPIC) if level >= DEAD_LETTER_LEVEL else "",
+            copies_dead_letters=text("errors.deadletterqueue.copy.record.enable").lower() == "true",
+        )

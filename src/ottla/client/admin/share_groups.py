@@ -1,0 +1,118 @@
+"""The offsets of share groups (`Admin.share_groups`). `Admin.groups` lists, describes and deletes the groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from ottla.client.cluster import Cluster
+from ottla.client.errors import raise_error
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.metadata import by_topic
+from ottla.errors import KafkaError, error_for_code
+from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages import alter_share_group_offsets as alter
+from ottla.protocol.messages import delete_share_group_offsets as delete
+from ottla.protocol.messages import describe_share_group_offsets as describe
+
+
+class ShareOffset(NamedTuple):
+    """All records below `start_offset` are finished; `lag` counts the unfinished ones. None means unknown."""
+
+    start_offset: int | None
+    lag: int | None
+
+
+class ShareGroups:
+    """Share group operations, available as `Admin.share_groups`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    async def offsets(self, group_id: str) -> dict[TopicPartition, ShareOffset]:
+        """Fetch a share group's start offsets and lag.
+
+        Args:
+            group_id: The group. An unknown group has no offsets.
+
+        Returns:
+            An entry for each partition that the group has state for.
+
+        Raises:
+            KafkaError: The lookup failed.
+        """
+        wanted = describe.DescribeShareGroupOffsetsRequestGroup(group_id=group_id, topics=None)
+        response = await CoordinatorLink(self._cluster, group_id).call(
+            ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
+            describe.DescribeShareGroupOffsetsRequest(groups=[wanted]),
+            describe.DescribeShareGroupOffsetsResponse,
+            _first_error_code,
+        )
+        raise_error(_first_error_code(response), response.groups[0].error_message)
+        return {
+            TopicPartition(topic.topic_name, row.partition_index): ShareOffset(
+                None if row.start_offset < 0 else row.start_offset, None if row.lag < 0 else row.lag
+            )
+            for topic in response.groups[0].topics
+            for row in topic.partitions
+        }
+
+    async def alter_offsets(
+        self, group_id: str, offsets: Mapping[TopicPartition, int]
+    ) -> dict[TopicPartition, KafkaError | None]:
+        """Set start offsets, discarding the partitions' acknowledgements and delivery counts.
+
+        Args:
+            group_id: A share group without members. It is created if necessary.
+            offsets: The new start offsets.
+
+        Returns:
+            Each partition's error, or None.
+
+        Raises:
+            KafkaError: The group has members (`NonEmptyGroup`) or another type (`GroupIdNotFound`).
+        """
+        request = alter.AlterShareGroupOffsetsRequest(group_id=group_id)
+        for name, numbers in by_topic(offsets).items():
+            rows = [
+                alter.AlterShareGroupOffsetsRequestPartition(
+                    partition_index=number, start_offset=offsets[TopicPartition(name, number)]
+                )
+                for number in numbers
+            ]
+            request.topics.append(alter.AlterShareGroupOffsetsRequestTopic(topic_name=name, partitions=rows))
+        link = CoordinatorLink(self._cluster, group_id)
+        response = await link.call(ApiKey.ALTER_SHARE_GROUP_OFFSETS, request, alter.AlterShareGroupOffsetsResponse)
+        raise_error(response.error_code, response.error_message)
+        return {
+            TopicPartition(topic.topic_name, row.partition_index): error_for_code(row.error_code, row.error_message)
+            for topic in response.responses
+            for row in topic.partitions
+        }
+
+    async def delete_offsets(self, group_id: str, topics: Iterable[str]) -> dict[str, KafkaError | None]:
+        """Delete a share group's state for whole topics.
+
+        Args:
+            group_id: A share group without members.
+            topics: The topic names.
+
+        Returns:
+            Each topic's error, or None.
+
+        Raises:
+            KafkaError: The group has members (`NonEmptyGroup`) or does not exist (`GroupIdNotFound`).
+        """
+        rows = [delete.DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in dict.fromkeys(topics)]
+        request = delete.DeleteShareGroupOffsetsRequest(group_id=group_id, topics=rows)
+        link = CoordinatorLink(self._cluster, group_id)
+        response = await link.call(ApiKey.DELETE_SHARE_GROUP_OFFSETS, request, delete.DeleteShareGroupOffsetsResponse)
+        raise_error(response.error_code, response.error_message)
+        return {row.topic_name: error_for_code(row.error_code, row.error_message) for row in response.responses}
+
+
+def _first_error_code(response: describe.DescribeShareGroupOffsetsResponse) -> int:
+    group = response.groups[0]
+    codes = (row.error_code for topic in group.topics for row in topic.partitions)
+    return group.error_code or next(filter(None, codes), 0)

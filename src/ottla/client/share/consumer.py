@@ -1,0 +1,275 @@
+"""The queue consumer's public interface.
+
+    async with ShareConsumer("localhost:9092", group="workers") as consumer:
+        await consumer.subscribe("jobs")
+        async for record in consumer:
+            async with consumer.processing(record):
+                await work(record.value)
+
+Nothing is prefetched, so a busy worker does not keep records from idle ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final, Self
+
+from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.errors import ClientClosed, LockLost, NotAssigned
+from ottla.client.serializers import Deserializer
+from ottla.client.share.member import ShareMember
+from ottla.client.share.records import Deserializers, ShareRecord
+from ottla.model import AcknowledgeType
+
+_log = logging.getLogger(__name__)
+
+DEFAULT_MAX_RECORDS: Final = 500
+
+
+class ShareConsumer:
+    """Reads topics as a work queue. Each record is locked for one member until it is acknowledged or times out.
+
+    Tasks on one event loop may share a consumer. The start offset, isolation level, lock duration and delivery limit
+    are settings of the group, stored on the broker.
+
+    Args:
+        bootstrap: HOST:PORT addresses, as a list or separated by commas.
+        group: The share group's id.
+        key_deserializer: Converts keys.
+        value_deserializer: Converts values.
+        cluster: Connection and retry settings.
+
+    Raises:
+        ValueError: An address is invalid or the group id is empty.
+    """
+
+    def __init__(
+        self,
+        bootstrap: str | Iterable[str],
+        *,
+        group: str,
+        key_deserializer: Deserializer | None = None,
+        value_deserializer: Deserializer | None = None,
+        cluster: ClusterSettings | None = None,
+    ) -> None:
+        if not group.strip():
+            raise ValueError("the share group's id must not be empty")
+        self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
+        self._member = ShareMember(self._cluster, group)
+        self._locks = self._member.locks
+        self._deserializers = Deserializers(key_deserializer, value_deserializer)
+        self._closing: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Connect to the cluster.
+
+        Raises:
+            ClusterUnreachable: No bootstrap address responds.
+        """
+        self._check_open()
+        await self._cluster.start()
+
+    async def close(self) -> None:
+        """Release unacknowledged records, leave the group and disconnect. Iteration ends in all tasks."""
+        self._cluster.check_loop()
+        self._closing = self._closing or asyncio.create_task(self._shut_down())
+        self._locks.changed.set()
+        await asyncio.shield(self._closing)
+
+    async def _shut_down(self) -> None:
+        try:
+            await self._member.close()
+        finally:
+            await self._cluster.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.start()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    def _check_open(self) -> None:
+        if self._closing is not None:
+            raise ClientClosed
+        self._cluster.check_loop()
+
+    async def subscribe(self, *topics: str) -> None:
+        """Join the group, replacing any earlier subscription. Records that are held stay locked.
+
+        Args:
+            *topics: The topic names. The topics need not exist yet.
+
+        Raises:
+            ValueError: No topic is given.
+            TypeError: A name is not a string.
+        """
+        self._check_open()
+        if not topics:
+            raise ValueError("subscribe needs at least one topic")
+        if not all(isinstance(topic, str) for topic in topics):
+            raise TypeError('topic names are separate arguments: subscribe("a", "b")')
+        self._member.subscribe(topics)
+
+    async def next_batch(
+        self, timeout_ms: int | None = None, *, max_records: int = DEFAULT_MAX_RECORDS
+    ) -> list[ShareRecord]:
+        """Acquire records, possibly from several partitions.
+
+        Args:
+            timeout_ms: How long to wait for the first record; None waits indefinitely.
+            max_records: The most records to return.
+
+        Returns:
+            The records; none after the timeout.
+
+        Raises:
+            KafkaError: The broker refused the member or a partition, or a batch is corrupt.
+            NotAssigned: The consumer has not subscribed.
+            ValueError: `max_records` is not positive.
+            Exception: A deserializer failed. The raw record, `error.consumer_record`, is locked and can be rejected.
+        """
+        if max_records < 1:
+            raise ValueError(f"max_records must be at least 1, not {max_records}")
+        raw = await self._poll(max_records, timeout_ms)
+        records: list[ShareRecord] = []
+        try:
+            records = self._deserializers.apply(raw)
+        finally:
+            self._locks.put_back(raw[len(records) or 1 :])
+        return records
+
+    async def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
+        """Acquire one record. Raises the errors of `next_batch`.
+
+        Args:
+            timeout_ms: How long to wait; None waits indefinitely.
+
+        Returns:
+            The record, or None after the timeout.
+        """
+        return next(iter(await self.next_batch(timeout_ms, max_records=1)), None)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ShareRecord:
+        """Iterate over records until the consumer is closed. Raises the errors of `next_batch`."""
+        try:
+            return (await self.next_batch(max_records=1))[0]
+        except ClientClosed:
+            if self._closing is None:
+                raise
+            raise StopAsyncIteration from None
+
+    async def _poll(self, max_records: int, timeout_ms: int | None) -> list[ShareRecord]:
+        """Nothing is awaited after records are taken, so cancellation cannot drop them."""
+        self._check_open()
+        if not self._member.membership.topics:
+            raise NotAssigned("this consumer has no topics; call subscribe first")
+        self._locks.demand += max_records
+        try:
+            async with asyncio.timeout(None if timeout_ms is None else max(1, timeout_ms) / 1000):
+                while not (records := self._take(max_records)):
+                    self._locks.changed.clear()
+                    self._member.wake_sessions()
+                    await self._locks.changed.wait()
+                return records
+        except TimeoutError:
+            return []
+        finally:
+            self._locks.demand -= max_records
+
+    def _take(self, max_records: int) -> list[ShareRecord]:
+        self._check_open()
+        if self._member.fatal_error is not None:
+            raise self._member.fatal_error
+        self._member.check_connections()
+        return self._locks.take(max_records)
+
+    def put_back(self, *records: ShareRecord) -> None:
+        """Have this consumer's next poll return records again, without using up a delivery attempt.
+
+        Args:
+            *records: Records that this consumer holds. Others are ignored.
+        """
+        self._cluster.check_loop()
+        self._locks.put_back(records)
+
+    async def accept(self, *records: ShareRecord) -> None:
+        """Mark records as processed. Once this returns, they are never delivered again.
+
+        Args:
+            *records: Records that this consumer holds.
+
+        Raises:
+            LockLost: Some records were not confirmed and may be delivered again. The others were.
+        """
+        await self._acknowledge(AcknowledgeType.ACCEPT, records)
+
+    async def release(self, *records: ShareRecord) -> None:
+        """Return records to the queue, unless they have reached the delivery limit. Raises as `accept`.
+
+        Args:
+            *records: Records that this consumer holds.
+        """
+        await self._acknowledge(AcknowledgeType.RELEASE, records)
+
+    async def reject(self, *records: ShareRecord) -> None:
+        """Mark records as unprocessable, so that they are not delivered again. Raises as `accept`.
+
+        Args:
+            *records: Records that this consumer holds.
+        """
+        await self._acknowledge(AcknowledgeType.REJECT, records)
+
+    async def renew(self, *records: ShareRecord) -> None:
+        """Restart the lock timeout of records. Raises as `accept`.
+
+        Args:
+            *records: Records that this consumer holds.
+        """
+        await self._acknowledge(AcknowledgeType.RENEW, records)
+
+    @asynccontextmanager
+    async def processing(self, *records: ShareRecord) -> AsyncIterator[None]:
+        """Renew locks while a block runs; then accept the records, or release them if it raises.
+
+        The block may acknowledge records itself. A lost lock is logged, not raised: the record is delivered again.
+
+        Args:
+            *records: Records that this consumer holds.
+        """
+        self._check_open()
+        locks = [lock for record in records if (lock := self._locks.find(record))]
+        for lock in locks:
+            lock.is_processing = True
+        outcome = AcknowledgeType.RELEASE
+        try:
+            yield
+            outcome = AcknowledgeType.ACCEPT
+        finally:
+            try:
+                if remaining := [lock.record for lock in locks if lock.is_processing]:
+                    await self._acknowledge(outcome, remaining)
+            except (LockLost, ClientClosed) as error:
+                _log.warning("records may be delivered again: %s", error)
+
+    async def _acknowledge(self, kind: AcknowledgeType, records: Sequence[ShareRecord]) -> None:
+        self._check_open()
+        locks = [self._locks.find(record) for record in records]
+        failed = await self._member.acknowledge(kind, filter(None, locks))
+        lost = [record for record, lock in zip(records, locks, strict=True) if lock is None or lock in failed]
+        if lost:
+            cause = next(iter(failed.values()), None)
+            first = f"offset {lost[0].offset} of {lost[0].topic}-{lost[0].partition}"
+            others = f" and {len(lost) - 1} more" if lost[1:] else ""
+            reason = cause or "the lock has expired, its connection was lost, or the record is already acknowledged"
+            raise LockLost(f"cannot {kind.name.lower()} {first}{others}: {reason}", lost) from cause

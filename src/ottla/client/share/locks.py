@@ -1,0 +1,111 @@
+"""The records that a share consumer has locked, and the polls that wait for more."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from ottla.client.share.membership import PartitionId
+from ottla.client.share.records import ShareRecord
+from ottla.errors import KafkaError
+
+MAX_IDLE_SECONDS: Final = 300.0
+"""Buffered records are renewed for this long after the application's last activity."""
+
+
+@dataclass(slots=True, eq=False)
+class Lock:
+    """An acquired record. Its time counts from when the request was sent, so it expires here first."""
+
+    record: ShareRecord
+    node_id: int
+    partition: PartitionId
+    acquired_at: float
+    seconds: float
+    is_buffered: bool = True
+    is_processing: bool = False
+
+    @property
+    def is_expired(self) -> bool:
+        return time.monotonic() >= self.acquired_at + self.seconds
+
+
+class Locks:
+    """Records are acquired only for waiting polls. Any surplus, as from a cancelled poll, is buffered."""
+
+    def __init__(self) -> None:
+        self.demand = 0
+        """How many records the waiting polls would take."""
+        self.changed = asyncio.Event()
+        self.error: KafkaError | None = None
+        """Raised by the next poll."""
+        self._held: dict[tuple[str, int, int], Lock] = {}
+        self._buffer: deque[Lock] = deque()
+        self._active_at = time.monotonic()
+
+    def __len__(self) -> int:
+        return len(self._held)
+
+    @property
+    def wanted(self) -> int:
+        """How many records to acquire now."""
+        return 0 if self._buffer or self.error else self.demand
+
+    def add(self, lock: Lock) -> None:
+        self._held[lock.record[:3]] = lock
+        self._buffer.append(lock)
+        self.changed.set()
+
+    def report(self, error: KafkaError) -> None:
+        self.error = error
+        self.changed.set()
+
+    def find(self, record: ShareRecord) -> Lock | None:
+        """Return the lock of this delivery of a record, if it is still held."""
+        lock = self._held.get(record[:3])
+        return None if lock is None or lock.is_expired or lock.record.delivery_count != record.delivery_count else lock
+
+    def remove(self, lock: Lock) -> None:
+        lock.is_processing = False
+        if self._held.get(lock.record[:3]) is lock:
+            del self._held[lock.record[:3]]
+
+    def drop(self, is_lost: Callable[[Lock], bool]) -> None:
+        self._held = {key: lock for key, lock in self._held.items() if not is_lost(lock)}
+
+    def take(self, max_records: int) -> list[ShareRecord]:
+        """Hand out buffered records whose locks are still held, or raise a reported error."""
+        self._active_at = time.monotonic()
+        records: list[ShareRecord] = []
+        while self._buffer and len(records) < max_records:
+            lock = self._buffer.popleft()
+            if self.find(lock.record) is lock:
+                lock.is_buffered = False
+                records.append(lock.record)
+        if not records and self.error is not None:
+            error, self.error = self.error, None
+            raise error
+        return records
+
+    def put_back(self, records: Sequence[ShareRecord]) -> None:
+        """Buffer records again that did not reach the application."""
+        for lock in filter(None, map(self.find, reversed(records))):
+            if not lock.is_buffered:
+                lock.is_buffered = True
+                self._buffer.appendleft(lock)
+                self.changed.set()
+
+    def due_for_renewal(self) -> list[Lock]:
+        """Drop expired locks, and return those to renew because a third of their time has passed."""
+        self.drop(lambda lock: lock.is_expired)
+        now = time.monotonic()
+        if any(lock.is_processing for lock in self._held.values()):
+            self._active_at = now
+        if now - self._active_at > MAX_IDLE_SECONDS:
+            return []
+        kept = (lock for lock in self._held.values() if lock.is_processing or lock.is_buffered)
+        return [lock for lock in kept if now - lock.acquired_at >= lock.seconds / 3]

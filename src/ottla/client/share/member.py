@@ -1,0 +1,130 @@
+"""The background work of a share consumer: heartbeats, a session with each leader, and lock renewal."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Coroutine, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from ottla.client.cluster import Cluster
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.share.locks import Lock, Locks
+from ottla.client.share.membership import PartitionId, ShareMembership
+from ottla.client.share.session import Acknowledgement, ShareSession
+from ottla.errors import KafkaError
+from ottla.model import AcknowledgeType, TopicPartition
+
+TICK_SECONDS: Final = 0.2
+"""How often leaders and locks are checked; a fraction of the shortest lock duration, which is one second."""
+CLOSE_SECONDS: Final = 5.0
+
+
+class ShareMember:
+    """One member of a share group."""
+
+    def __init__(self, cluster: Cluster, group_id: str) -> None:
+        self.locks = Locks()
+        self.membership = ShareMembership(CoordinatorLink(cluster, group_id), self._route)
+        self.fatal_error: BaseException | None = None
+        self._cluster = cluster
+        self._group_id = group_id
+        self._sessions: dict[int, ShareSession] = {}
+        self._session_tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._renewing: set[Lock] = set()
+
+    def subscribe(self, topics: Iterable[str]) -> None:
+        self.membership.subscribe(topics)
+        self._cluster.want(self.membership.topics)
+        self._cluster.refresh_soon()
+        self._route()
+        if not self._tasks:
+            self._spawn(self.membership.run(), self._tasks)
+            self._spawn(self._maintain(), self._tasks)
+
+    def check_connections(self) -> None:
+        for session in self._sessions.values():
+            session.check_connection()
+
+    def wake_sessions(self) -> None:
+        for session in self._sessions.values():
+            session.changed.set()
+
+    async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[Lock]) -> dict[Lock, KafkaError]:
+        """Send acknowledgements, even if cancelled, and return those that the broker did not confirm."""
+        sent_at = time.monotonic()
+        grouped: defaultdict[tuple[int, PartitionId], list[Lock]] = defaultdict(list)
+        for lock in dict.fromkeys(locks):
+            grouped[lock.node_id, lock.partition].append(lock)
+            if kind is not AcknowledgeType.RENEW:
+                self.locks.remove(lock)
+        sent: list[Acknowledgement] = []
+        for (node_id, partition), group in grouped.items():
+            sent.append(
+                Acknowledgement(partition, kind, [range(it.record.offset, it.record.offset + 1) for it in group])
+            )
+            self._sessions[node_id].acknowledge(sent[-1])
+        failed: dict[Lock, KafkaError] = {}
+        for acknowledgement, group in zip(sent, grouped.values(), strict=True):
+            if error := await asyncio.shield(acknowledgement.done):
+                failed |= dict.fromkeys(group, error)
+            elif kind is AcknowledgeType.RENEW:
+                for lock in group:
+                    lock.acquired_at = sent_at
+        return failed
+
+    async def close(self) -> None:
+        """Close the sessions, which releases all locks, and leave the group. Gives up on unresponsive brokers."""
+        for task in self._tasks:
+            task.cancel()
+        for session in self._sessions.values():
+            session.close()
+        with suppress(TimeoutError, KafkaError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await asyncio.gather(*self._tasks, *self._session_tasks, return_exceptions=True)
+                await self.membership.leave()
+
+    def _spawn(self, work: Coroutine[Any, Any, None], tasks: set[asyncio.Task[None]]) -> None:
+        task = asyncio.create_task(work)
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+        task.add_done_callback(self._on_task_end)
+
+    def _on_task_end(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and task.exception() is not None:
+            self.fatal_error = task.exception()
+            self.locks.changed.set()
+
+    async def _maintain(self) -> None:
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            self._route()
+            if due := set(self.locks.due_for_renewal()) - self._renewing:
+                self._spawn(self._renew(due), self._tasks)  # a slow broker must not delay the renewals of others
+
+    async def _renew(self, locks: set[Lock]) -> None:
+        self._renewing |= locks
+        await self.acknowledge(AcknowledgeType.RENEW, (one for one in locks if self.locks.find(one.record) is one))
+        self._renewing -= locks
+
+    def _route(self) -> None:
+        """Give each assigned partition to the session with its leader."""
+        cluster = self._cluster
+        routes: defaultdict[int, set[PartitionId]] = defaultdict(set)
+        for topic_id, number in self.membership.assignment:
+            name = cluster.topic_name(topic_id)
+            leader = None if name is None else cluster.leader_of(TopicPartition(name, number))
+            if leader is None:
+                cluster.refresh_soon()
+            elif name in self.membership.topics:
+                routes[leader].add((topic_id, number))
+        for node_id in routes.keys() - self._sessions.keys():
+            session = ShareSession(cluster, node_id, self._group_id, self.membership.member_id, self.locks)
+            self._sessions[node_id] = session
+            self._spawn(session.run(), self._session_tasks)
+        for node_id, session in self._sessions.items():
+            session.partitions = routes[node_id]
+        self.wake_sessions()

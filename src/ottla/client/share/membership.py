@@ -1,0 +1,83 @@
+"""Share group membership. Partitions are not exclusive, so a new assignment applies at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final
+from uuid import uuid4
+
+from ottla.client.errors import raise_error
+from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
+from ottla.errors import FencedMemberEpoch, KafkaError, UnknownMemberId
+from ottla.model import TopicId, format_uuid
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+
+FIRST_DELAY_SECONDS: Final = 0.05
+DELAY_GROWTH: Final = 1.5
+
+PartitionId = tuple[TopicId, int]
+
+
+class ShareMembership:
+    """Sends heartbeats and tracks the assignment."""
+
+    def __init__(self, link: CoordinatorLink, on_assignment: Callable[[], None]) -> None:
+        self.member_id = format_uuid(uuid4().bytes)
+        self.assignment: list[PartitionId] = []
+        self.topics: list[str] = []
+        self._link = link
+        self._on_assignment = on_assignment
+        self._epoch = JOIN_EPOCH
+        self._may_be_member = False
+        self._changed = asyncio.Event()
+        self._delay_seconds = FIRST_DELAY_SECONDS
+
+    def subscribe(self, topics: Iterable[str]) -> None:
+        self.topics = sorted(set(topics))
+        self._delay_seconds = FIRST_DELAY_SECONDS
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Stay in the group until cancelled. Raises fatal errors."""
+        attempt = 0
+        while True:
+            self._changed.clear()
+            try:
+                response = await self._heartbeat(self._epoch)
+            except (UnknownMemberId, FencedMemberEpoch):
+                self._epoch, self._delay_seconds = JOIN_EPOCH, FIRST_DELAY_SECONDS
+                continue
+            except KafkaError as error:
+                attempt += 1
+                await self._link.pause_after(error, attempt)
+                continue
+            attempt = 0
+            self._epoch = response.member_epoch
+            if response.assignment is not None:
+                rows = response.assignment.topic_partitions
+                self.assignment = [(TopicId(row.topic_id), number) for row in rows for number in row.partitions]
+                self._on_assignment()
+            # Partitions are assigned shortly after a join, so the first heartbeats do not wait a whole interval.
+            self._delay_seconds = min(self._delay_seconds * DELAY_GROWTH, response.heartbeat_interval_ms / 1000)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._delay_seconds):
+                    await self._changed.wait()
+
+    async def leave(self) -> None:
+        if self._may_be_member:
+            await self._heartbeat(LEAVE_EPOCH)
+
+    async def _heartbeat(self, epoch: int) -> ShareGroupHeartbeatResponse:
+        """Always names the topics, which makes the coordinator repeat an assignment whose response was lost."""
+        connection = await self._link.connection(GROUP_CHANNEL)
+        request = ShareGroupHeartbeatRequest(
+            group_id=self._link.key, member_id=self.member_id, member_epoch=epoch, subscribed_topic_names=self.topics
+        )
+        self._may_be_member = True
+        response = await connection.call(ApiKey.SHARE_GROUP_HEARTBEAT, request, ShareGroupHeartbeatResponse)
+        raise_error(response.error_code, response.error_message)
+        return response

@@ -1,0 +1,84 @@
+"""The records of a share consumer, and their extraction from a ShareFetch response."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, cast
+
+from ottla.client.serializers import Deserializer
+from ottla.errors import KafkaError
+from ottla.protocol.messages.share_fetch import PartitionData
+from ottla.records.reading import RecordReader, split_readable
+from ottla.records.record import Headers
+
+
+class ShareRecord(NamedTuple):
+    """A `ConsumerRecord` with its `delivery_count`, which is 1 on the first attempt."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp_ms: int
+    key: Any
+    value: Any
+    headers: Headers
+    delivery_count: int
+
+
+class Acquired(NamedTuple):
+    """One partition's acquired offsets: records, gaps (markers or compacted offsets), and those in corrupt batches."""
+
+    records: list[ShareRecord]
+    gaps: list[range]
+    corrupt: list[range]
+    error: KafkaError | None
+
+
+def read_acquired(topic: str, row: PartitionData) -> Acquired:
+    """Decode the acquired records. The batches may also contain records that other members hold."""
+    batches, end = split_readable(cast(memoryview, row.records or b""), with_legacy=True)
+    reader = RecordReader(batches, row.acquired_records[0].first_offset, end=end)
+    decoded = (record for batch in iter(reader.next_records, []) for record in batch)
+    records: list[ShareRecord] = []
+    gaps: list[range] = []
+    corrupt: list[range] = []
+    record = next(decoded, None)
+    for span in row.acquired_records:
+        expected = span.first_offset
+        while record is not None and record.offset <= span.last_offset:
+            if record.offset > expected:
+                gaps.append(range(expected, record.offset))
+            if record.offset >= expected:
+                content = record.timestamp, record.key, record.value, record.headers
+                records.append(ShareRecord(topic, row.partition_index, record.offset, *content, span.delivery_count))
+                expected = record.offset + 1
+            record = next(decoded, None)
+        if expected <= span.last_offset:
+            (gaps if reader.problem is None else corrupt).append(range(expected, span.last_offset + 1))
+    return Acquired(records, gaps, corrupt, reader.problem.error if corrupt and reader.problem else None)
+
+
+class Deserializers(NamedTuple):
+    key: Deserializer | None
+    value: Deserializer | None
+
+    def apply(self, records: Sequence[ShareRecord]) -> list[ShareRecord]:
+        """Convert records up to the first that fails. Raises that one's exception only if no record precedes it."""
+        if self.key is None and self.value is None:
+            return list(records)
+        converted: list[ShareRecord] = []
+        for record in records:
+            try:
+                key, value = _convert(self.key, record.key), _convert(self.value, record.value)
+            except Exception as error:
+                if converted:
+                    break
+                vars(error)["consumer_record"] = record
+                error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
+                raise
+            converted.append(record._replace(key=key, value=value))
+        return converted
+
+
+def _convert(deserializer: Deserializer | None, data: bytes | None) -> Any:
+    return data if data is None or deserializer is None else deserializer(data)

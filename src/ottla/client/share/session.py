@@ -1,0 +1,277 @@
+"""A share session with one broker: a numbered sequence of fetches and acknowledgements on one connection.
+
+The broker releases the session's records when that connection closes. Acknowledgements use their own requests, because
+the response to a fetch that carried them would be delayed until records arrive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from ottla.client.cluster import Cluster
+from ottla.client.connection import Connection
+from ottla.client.errors import ClientClosed, about_partition, raise_error
+from ottla.client.share.locks import Lock, Locks
+from ottla.client.share.membership import PartitionId
+from ottla.client.share.records import read_acquired
+from ottla.errors import (
+    InvalidRecordState,
+    KafkaError,
+    NetworkException,
+    NotLeaderOrFollower,
+    UnsupportedVersion,
+    error_for_code,
+)
+from ottla.model import AcknowledgeType, TopicId, TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.share_acknowledge import (
+    AcknowledgementBatch,
+    AcknowledgePartition,
+    AcknowledgeTopic,
+    ShareAcknowledgeRequest,
+    ShareAcknowledgeResponse,
+)
+from ottla.protocol.messages.share_fetch import (
+    FetchPartition,
+    FetchTopic,
+    ForgottenTopic,
+    PartitionData,
+    ShareFetchRequest,
+    ShareFetchResponse,
+)
+
+_log = logging.getLogger(__name__)
+
+CHANNEL: Final = "share"
+OPEN_EPOCH: Final = 0
+CLOSE_EPOCH: Final = -1
+INT32_MAX: Final = 2**31 - 1
+RECORD_LIMIT_MODE: Final = 1
+RENEW_FROM_VERSION: Final = 2
+MAX_BYTES: Final = 50 << 20
+IDLE_WAIT_MS: Final = 500
+BUSY_WAIT_MS: Final = 20
+"""A fetch delays acknowledgements, so it waits only briefly while records are held."""
+
+
+@dataclass(slots=True, eq=False)
+class Acknowledgement:
+    """One call's offsets in one partition. `done` receives the error or None."""
+
+    partition: PartitionId
+    kind: AcknowledgeType
+    offsets: Sequence[range]
+    done: asyncio.Future[KafkaError | None] = field(default_factory=asyncio.Future)
+    is_isolated: bool = False
+    """Sent alone, because the broker rejects all of a partition's acknowledgements if one is invalid."""
+
+
+class ShareSession:
+    """Fetches from one broker on demand, and sends it acknowledgements."""
+
+    def __init__(self, cluster: Cluster, node_id: int, group_id: str, member_id: str, locks: Locks) -> None:
+        self.partitions: set[PartitionId] = set()
+        """The partitions to fetch from."""
+        self.changed = asyncio.Event()
+        self._cluster = cluster
+        self._node_id = node_id
+        self._group_id = group_id
+        self._member_id = member_id
+        self._locks = locks
+        self._connection: Connection | None = None
+        self._epoch = OPEN_EPOCH
+        self._in_session: set[PartitionId] = set()
+        self._queue: list[Acknowledgement] = []
+        self._failures = 0
+        self._backoff: asyncio.TimerHandle | None = None
+        self._is_closing = False
+
+    def acknowledge(self, acknowledgement: Acknowledgement) -> None:
+        self._queue.append(acknowledgement)
+        self.changed.set()
+
+    def close(self) -> None:
+        """Make `run` send the queued acknowledgements, close the session and return."""
+        self._is_closing = True
+        self.changed.set()
+
+    def check_connection(self) -> None:
+        """Drop the session's locks if its connection has closed."""
+        if self._connection is not None and not self._connection.is_open:
+            self._reset(NetworkException(f"the connection to broker {self._node_id} was lost"))
+
+    async def run(self) -> None:
+        try:
+            while self._queue or not self._is_closing:
+                try:
+                    await self._step()
+                except KafkaError as error:
+                    self._reset(error)
+                    self._back_off(error)
+            if self._epoch != OPEN_EPOCH:
+                self._epoch = CLOSE_EPOCH
+                with suppress(KafkaError):
+                    await self._send_acknowledgements([])
+        finally:
+            self._reset(ClientClosed())
+
+    async def _step(self) -> None:
+        self.check_connection()
+        if self._queue:
+            await self._acknowledge()
+        elif self.partitions and self._locks.wanted and self._backoff is None:
+            await self._fetch()
+        elif not self._is_closing:
+            self.changed.clear()
+            await self.changed.wait()
+
+    def _reset(self, error: KafkaError) -> None:
+        if self._connection is not None:
+            self._connection.abandon()
+        self._connection, self._epoch, self._in_session = None, OPEN_EPOCH, set()
+        self._locks.drop(lambda lock: lock.node_id == self._node_id)
+        while self._queue:
+            self._queue.pop().done.set_result(error)
+
+    def _back_off(self, error: KafkaError) -> None:
+        self._failures += 1
+        if not error.retriable:
+            self._locks.report(error)
+        elif self._failures > 4 and self._failures.bit_count() == 1:
+            _log.warning("share group %s cannot fetch, retrying: %s", self._group_id, error)
+        self._cluster.refresh_soon()
+        delay = self._cluster.retry_delay_seconds(self._failures)
+        self._backoff = asyncio.get_running_loop().call_later(delay, self._end_backoff)
+
+    def _end_backoff(self) -> None:
+        self._backoff = None
+        self.changed.set()
+
+    def _take_epoch(self) -> int:
+        epoch, self._epoch = self._epoch, self._epoch % INT32_MAX + 1
+        return epoch
+
+    async def _fetch(self) -> None:
+        if self._connection is None:
+            self._connection = await self._cluster.connection_to(self._node_id, CHANNEL)
+            return  # the demand may have changed
+        added, removed = self.partitions - self._in_session, self._in_session - self.partitions
+        self._in_session = set(self.partitions)
+        request = ShareFetchRequest(
+            group_id=self._group_id,
+            member_id=self._member_id,
+            share_session_epoch=self._take_epoch(),
+            max_wait_ms=BUSY_WAIT_MS if self._locks else IDLE_WAIT_MS,
+            min_bytes=1,
+            max_bytes=MAX_BYTES,
+            max_records=min(self._locks.wanted, INT32_MAX),
+            batch_size=min(self._locks.wanted, INT32_MAX),
+            share_acquire_mode=RECORD_LIMIT_MODE,
+            topics=[
+                FetchTopic(topic_id=topic_id, partitions=[FetchPartition(partition_index=one) for one in numbers])
+                for topic_id, numbers in _by_topic(added)
+            ],
+            forgotten_topics_data=[ForgottenTopic(topic_id=one, partitions=rest) for one, rest in _by_topic(removed)],
+        )
+        sent_at = time.monotonic()
+        timeout_ms = self._connection.request_timeout_ms + request.max_wait_ms
+        response = await self._connection.call(ApiKey.SHARE_FETCH, request, ShareFetchResponse, timeout_ms)
+        raise_error(response.error_code, response.error_message)
+        errors = [
+            error
+            for topic in response.responses
+            for row in topic.partitions
+            if (error := self._receive(TopicId(topic.topic_id), row, sent_at, response.acquisition_lock_timeout_ms))
+        ]
+        if any(row.acquired_records for topic in response.responses for row in topic.partitions) or not errors:
+            self._failures = 0
+            if errors:
+                self._cluster.refresh_soon()
+        else:
+            self._back_off(min(errors, key=lambda error: error.retriable))
+
+    def _receive(self, topic_id: TopicId, row: PartitionData, sent_at: float, lock_ms: int) -> KafkaError | None:
+        partition = topic_id, row.partition_index
+        named = TopicPartition(self._cluster.topic_name(topic_id) or "", row.partition_index)
+        error = error_for_code(row.error_code, row.error_message)
+        if isinstance(error, NotLeaderOrFollower):
+            self._locks.drop(lambda lock: (lock.node_id, lock.partition) == (self._node_id, partition))
+        if row.acquired_records and self._connection is not None:
+            acquired = read_acquired(named.topic, row)
+            for record in acquired.records:
+                self._locks.add(Lock(record, self._node_id, partition, sent_at, lock_ms / 1000))
+            if acquired.gaps:
+                self.acknowledge(Acknowledgement(partition, AcknowledgeType.GAP, acquired.gaps))
+            if acquired.error is not None:
+                self.acknowledge(Acknowledgement(partition, AcknowledgeType.RELEASE, acquired.corrupt))
+                self._locks.report(about_partition(named, acquired.error))
+        return None if error is None else about_partition(named, error)
+
+    async def _acknowledge(self) -> None:
+        """Send the queue's head. A renewal goes alone, since a later entry may settle the same offsets."""
+        alone = (i for i, one in enumerate(self._queue) if one.is_isolated or one.kind is AcknowledgeType.RENEW)
+        sent = self._queue[: next(alone, len(self._queue)) or 1]
+        errors = await self._send_acknowledgements(sent)
+        for one in sent:
+            error = errors.get(one.partition)
+            if isinstance(error, InvalidRecordState) and len(sent) > 1:
+                one.is_isolated = True
+            elif not one.done.done():
+                one.done.set_result(error)
+        self._queue = [one for one in self._queue if not one.done.done()]
+
+    async def _send_acknowledgements(self, sent: Sequence[Acknowledgement]) -> dict[PartitionId, KafkaError | None]:
+        assert self._connection is not None
+        is_renewal = any(one.kind is AcknowledgeType.RENEW for one in sent)
+        if is_renewal and self._connection.version_for(ApiKey.SHARE_ACKNOWLEDGE) < RENEW_FROM_VERSION:
+            return {sent[0].partition: UnsupportedVersion("the broker cannot renew locks; that needs Kafka 4.2")}
+        request = ShareAcknowledgeRequest(
+            group_id=self._group_id,
+            member_id=self._member_id,
+            share_session_epoch=self._take_epoch(),
+            is_renew_ack=is_renewal,
+            topics=_acknowledge_topics(sent),
+        )
+        response = await self._connection.call(ApiKey.SHARE_ACKNOWLEDGE, request, ShareAcknowledgeResponse)
+        raise_error(response.error_code, response.error_message)
+        return {
+            (TopicId(topic.topic_id), row.partition_index): error_for_code(row.error_code, row.error_message)
+            for topic in response.responses
+            for row in topic.partitions
+        }
+
+
+def _by_topic(partitions: Iterable[PartitionId]) -> Iterable[tuple[TopicId, list[int]]]:
+    topics: defaultdict[TopicId, list[int]] = defaultdict(list)
+    for topic_id, number in partitions:
+        topics[topic_id].append(number)
+    return topics.items()
+
+
+def _acknowledge_topics(acknowledgements: Sequence[Acknowledgement]) -> list[AcknowledgeTopic]:
+    """Order the offsets and merge neighbours of one kind."""
+    spans = sorted((one.partition, span.start, span[-1], one.kind) for one in acknowledgements for span in one.offsets)
+    batches: defaultdict[PartitionId, list[AcknowledgementBatch]] = defaultdict(list)
+    for partition, first, last, kind in spans:
+        rows = batches[partition]
+        if rows and rows[-1].last_offset + 1 == first and rows[-1].acknowledge_types == [kind]:
+            rows[-1].last_offset = last
+        else:
+            rows.append(AcknowledgementBatch(first_offset=first, last_offset=last, acknowledge_types=[int(kind)]))
+    return [
+        AcknowledgeTopic(
+            topic_id=topic_id,
+            partitions=[
+                AcknowledgePartition(partition_index=number, acknowledgement_batches=batches[topic_id, number])
+                for number in numbers
+            ],
+        )
+        for topic_id, numbers in _by_topic(batches)
+    ]

@@ -1,0 +1,34 @@
+"""Initialize, Read, Write and DeleteShareGroupState, and ReadShareGroupStateSummary: calls to the share coordinator."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ottla.broker.runtime.share_state import ShareKey, ShareState, StateCall, StateOperation
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError
+from ottla.protocol.apis import API
+from ottla.protocol.share_state import add_entry, read_entry
+
+
+def handle(request: Any, context: RequestContext) -> Steps[Settled]:
+    api_key = type(request).SCHEMA.key
+    response = API[api_key].response()
+    if not request.group_id or not all(topic.partitions for topic in request.topics):
+        return response
+    for topic in request.topics:
+        results = add_entry(response, "results", {"topic_id": topic.topic_id})
+        for entry in topic.partitions:
+            key = ShareKey(request.group_id, topic.topic_id, entry.partition)
+            call = StateCall(StateOperation(api_key), key, ShareState.of(*read_entry(entry)))
+            result = yield from context.broker.share_coordinator.serve(call)
+            add_entry(results, "partitions", {"partition": entry.partition, **_fields_of(result)})
+            yield
+    return response
+
+
+def _fields_of(result: ShareState | KafkaError) -> dict[str, Any]:
+    if isinstance(result, KafkaError):
+        return {"error_code": result.code, "error_message": str(result)}
+    return result._asdict()
