@@ -62,9 +62,12 @@ class Cluster:
 
     def __exit__(self, *_):
         self.destroy()
-        output = "".join(f"--- {node.address}\n{node.earlier_output}{node.printed}" for node in self.nodes)
-        print(output)
-        assert "Traceback" not in output
+        print(self.printed)
+        assert "Traceback" not in self.printed
+
+    @property
+    def printed(self):
+        return "".join(f"--- {node.address}\n{node.earlier_output}{node.printed}" for node in self.nodes)
 
     def start(self):
         """Start all stopped brokers at the same time."""

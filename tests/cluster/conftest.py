@@ -5,11 +5,9 @@ Tests that stop or promote a server start their own.
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
-from tests.cluster.services import Postgres, SeaweedFS
+from tests.cluster.services import Postgres, isolated_seaweedfs
 
 
 @pytest.fixture(scope="session")
@@ -20,12 +18,7 @@ def postgres():
 
 @pytest.fixture(scope="session")
 def seaweedfs():
-    """Also replaces the AWS variables, so that neither this process nor its children contact a cloud."""
-    with SeaweedFS() as server, pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            patch.delenv(name)
-        for name, value in server.environment.items():
-            patch.setenv(name, value)
+    with isolated_seaweedfs() as server:
         yield server
 
 

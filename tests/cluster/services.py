@@ -14,8 +14,9 @@ import socket
 import subprocess
 import tempfile
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 WEED = Path(__file__).parents[2] / ".cache/seaweedfs/bin/weed"
@@ -183,6 +184,14 @@ class SeaweedFS(Service):
         put = ["curl", "--noproxy", "*", "-sf", "-m", "20", "-X", "PUT", *signed]
         self._run(*put, f"{self.endpoint}/{BUCKET}", check=False)
         return not self._run(*put, f"{self.endpoint}/{BUCKET}/ready", check=False).returncode
+
+
+@contextmanager
+def isolated_seaweedfs():
+    """Run SeaweedFS and replace the AWS variables, so that neither this process nor its children contact a cloud."""
+    others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    with SeaweedFS() as server, patch.dict(os.environ, others | server.environment, clear=True):
+        yield server
 
 
 def _program(name):

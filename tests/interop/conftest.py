@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Generator, Iterator
 
 import pytest
 
+from tests.cluster.brokers import Cluster
+from tests.cluster.services import Postgres, isolated_seaweedfs
 from tests.interop.brokers import Broker, BrokerProcess, make_broker
 from tests.interop.clients import CLIENTS, Client
 
@@ -14,9 +17,23 @@ LOG_SHOWN = 8000
 
 
 @pytest.fixture(scope="session")
-def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
+def new_broker() -> Iterator[Callable[..., Broker]]:
+    """`make_broker`; with `OTTLA_INTEROP_BROKER=cluster` it makes three brokers on PostgreSQL and SeaweedFS."""
+    if os.environ.get("OTTLA_INTEROP_BROKER") != "cluster":
+        yield make_broker
+        return
+    with Postgres() as postgres, isolated_seaweedfs() as seaweedfs:
+        yield lambda folder, *settings: Cluster(
+            folder,
+            {"ottla.cluster.database": postgres.create_database(), "ottla.cluster.store": seaweedfs.create_store()},
+            *settings,
+        )
+
+
+@pytest.fixture(scope="session")
+def broker(tmp_path_factory: pytest.TempPathFactory, new_broker: Callable[..., Broker]) -> Iterator[Broker]:
     """One broker for all tests; it may be restarted, its data stays."""
-    started = make_broker(tmp_path_factory.mktemp("broker"))
+    started = new_broker(tmp_path_factory.mktemp("broker"))
     started.start()
     yield started
     started.stop()
@@ -28,18 +45,20 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if report.failed and isinstance(item, pytest.Function):
         for used in item.funcargs.values():
-            if isinstance(used, BrokerProcess):
+            if isinstance(used, BrokerProcess | Cluster):
                 report.sections.append((f"log of the broker at {used.address}", used.printed[-LOG_SHOWN:]))
     return report
 
 
 @pytest.fixture
-def start_broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Broker]]:
+def start_broker(
+    tmp_path_factory: pytest.TempPathFactory, new_broker: Callable[..., Broker]
+) -> Iterator[Callable[..., Broker]]:
     """Start brokers of one's own, with settings."""
     started: list[Broker] = []
 
     def start(*settings: str) -> Broker:
-        broker = make_broker(tmp_path_factory.mktemp("broker"), *settings)
+        broker = new_broker(tmp_path_factory.mktemp("broker"), *settings)
         started.append(broker)
         broker.start()
         return broker

@@ -7,6 +7,7 @@ import pytest
 from ottla.engine import Ticket
 from ottla.errors import NotLeaderOrFollower, RequestTimedOut
 from ottla.model import TopicPartition
+from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.server import StartError
@@ -90,6 +91,8 @@ async def test_only_a_stopped_broker_can_be_unregistered_and_its_replicas_are_re
     await (await nodes.admin(first)).create_topic("t", partitions=3, replication_factor=2)
     assert (await first.room.ask(UnregisterBrokerRequest(broker_id=2), 0)).error_code
     await nodes.stop(second)
+    described = await first.room.ask(DescribeClusterRequest(include_fenced_brokers=True), 2)
+    assert {one.broker_id: one.is_fenced for one in described.brokers} == {1: False, 2: True, 3: False}
     assert not (await first.room.ask(UnregisterBrokerRequest(broker_id=2), 0)).error_code
     assert [sorted(one.isr) for one in first.broker.image.topic("t").partitions] == [[1, 3]] * 3
 

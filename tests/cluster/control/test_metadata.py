@@ -9,7 +9,13 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
 from ottla.client.connection import open_connection
 from ottla.client.errors import ConnectionLost
 from ottla.client.security.sasl import SaslScram
-from ottla.errors import InvalidConfig, RequestTimedOut, SaslAuthenticationFailed, TopicAuthorizationFailed
+from ottla.errors import (
+    InvalidConfig,
+    InvalidPartitions,
+    RequestTimedOut,
+    SaslAuthenticationFailed,
+    TopicAuthorizationFailed,
+)
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
@@ -17,7 +23,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.write_txn_markers import WriteTxnMarkersRequest
 from tests.cluster.control.harness import clustered, until
 from tests.support.acls import AUTHORIZER
-from tests.support.transactions import KIP_890, WireProducer, committed, retrying
+from tests.support.transactions import KIP_890, WireProducer, committed, find_coordinators, retrying
 from tests.support.wire import batch
 
 
@@ -58,10 +64,19 @@ async def test_a_broker_catches_up_with_a_topic_that_was_deleted_and_created_aga
 
 
 @clustered
-async def test_changes_time_out_without_the_database_and_jafka_topics_are_refused(nodes, monkeypatch):
+async def test_jafka_topics_and_more_coordinator_partitions_are_refused(nodes):
     node = await nodes.start(1)
+    admin = await nodes.admin(node)
     with pytest.raises(InvalidConfig, match="cluster cannot store"):
-        await (await nodes.admin(node)).create_topic("t", configs={"ottla.format": "jafka"})
+        await admin.create_topic("t", configs={"ottla.format": "jafka"})
+    await find_coordinators(node.room)
+    with pytest.raises(InvalidPartitions, match="would disagree"):
+        await admin.grow_topic("__consumer_offsets", 2)
+
+
+@clustered
+async def test_changes_time_out_without_the_database(nodes, monkeypatch):
+    node = await nodes.start(1)
     monkeypatch.setattr("ottla.cluster.control.controller.CHANGE_TIMEOUT_SECONDS", 0.01)
     node.proxy.cut()
     request = CreateTopicsRequest(topics=[CreatableTopic(name="t", num_partitions=1, replication_factor=1)])

@@ -75,6 +75,8 @@ def _grow(view: MetadataView, request: GrownTopic, candidates: Candidates, direc
     topic = view.topic(request.name)
     if topic is None:
         raise UnknownTopicOrPartition
+    if topic.is_internal and view.is_clustered:
+        raise InvalidPartitions(f"{topic.name} cannot grow: the brokers would disagree about each key's coordinator.")
     first = len(topic.partitions)
     if request.count < first:
         raise InvalidPartitions(

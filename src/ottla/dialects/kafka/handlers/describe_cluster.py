@@ -34,6 +34,13 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
             for one in broker.membership.brokers(context.listener_name)
         ],
     )
+    if request.include_fenced_brokers and broker.image.is_clustered:
+        response.brokers += [
+            DescribeClusterBroker(broker_id=one.node_id, host=at.host, port=at.port, rack=one.rack, is_fenced=True)
+            for one in broker.image.brokers()
+            for at in one.listeners
+            if one.is_fenced and at.name == context.listener_name
+        ]
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)
     return response
