@@ -7,8 +7,8 @@ import random
 import pytest
 
 from ottla.broker.groups.consumer.group import ConsumerState
-from ottla.broker.groups.consumer.member import MemberState
 from ottla.broker.groups.group import MemberClaim
+from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.errors import (
     FencedInstanceId,

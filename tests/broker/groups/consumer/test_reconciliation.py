@@ -7,8 +7,9 @@ from collections.abc import Iterable
 import pytest
 
 from ottla.broker.groups.assignors import TopicIdPartition
-from ottla.broker.groups.consumer.member import ConsumerMember, MemberState
+from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
+from ottla.broker.groups.modern.member import MemberState
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
 

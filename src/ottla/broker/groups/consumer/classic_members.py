@@ -24,9 +24,11 @@ from ottla.broker.groups.classic.requests import (
 )
 from ottla.broker.groups.consumer.classic_codec import decode_subscription, encode_assignment, owned_partitions
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
-from ottla.broker.groups.consumer.heartbeat import Draft, advance, check_size, join_member
-from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember, MemberState
+from ottla.broker.groups.consumer.heartbeat import advance, join_member
+from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
+from ottla.broker.groups.modern.draft import Draft, check_size
+from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.shard import GroupShard
 from ottla.errors import (
     FencedInstanceId,

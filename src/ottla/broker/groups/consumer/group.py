@@ -2,15 +2,13 @@
 
     Empty -> Assigning -> Reconciling -> Stable
 
-The *group epoch* increases when members, subscriptions or topics change, which returns the group to Assigning. The
-*assignment epoch* is the group epoch of the target assignment. A *member epoch* is the assignment epoch that a member
-has reached. `heartbeat` makes the decisions, and `service` runs the timers.
+`heartbeat` makes the decisions, and `service` runs the timers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
@@ -18,21 +16,19 @@ from ottla.broker.groups.assignors import NO_PARTITIONS, Assignment, TopicIdPart
 from ottla.broker.groups.consumer.member import ConsumerMember, by_topic, of_topics
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, pattern_key
 from ottla.broker.groups.group import GroupType, MemberClaim
+from ottla.broker.groups.modern.group import ModernGroup, RecordKeys
+from ottla.broker.groups.modern.member import VALUE_VERSION
+from ottla.broker.groups.shard import tombstone
 from ottla.errors import (
-    FencedInstanceId,
     IllegalGeneration,
     KafkaError,
-    NonEmptyGroup,
     StaleMemberEpoch,
-    UnknownMemberId,
     UnsupportedVersion,
 )
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import (
     ConsumerGroupCurrentMemberAssignmentKey,
-    ConsumerGroupCurrentMemberAssignmentValue,
     ConsumerGroupMemberMetadataKey,
-    ConsumerGroupMemberMetadataValue,
     ConsumerGroupMetadataKey,
     ConsumerGroupMetadataValue,
     ConsumerGroupPartitionMetadataKey,
@@ -44,24 +40,8 @@ from ottla.protocol.internal.group_records import (
     ConsumerGroupTargetAssignmentMetadataValue,
     TopicPartition,
 )
-from ottla.protocol.schema import Message
 
 PROTOCOL_TYPE: Final = "consumer"
-FIRST_EPOCH: Final = 1
-"""The epoch of a new group; member epoch 0 is reserved for joining."""
-NEVER: Final = 0
-UNKNOWN_VERSION: Final = -1
-VALUE_VERSION: Final = 0
-
-GROUP_KEYS: Final[tuple[type[Message], ...]] = (
-    ConsumerGroupMetadataKey,
-    ConsumerGroupMemberMetadataKey,
-    ConsumerGroupTargetAssignmentMetadataKey,
-    ConsumerGroupTargetAssignmentMemberKey,
-    ConsumerGroupCurrentMemberAssignmentKey,
-    ConsumerGroupRegularExpressionKey,
-)
-"""Keys of the records that a consumer group consists of."""
 
 
 class ConsumerState(StrEnum):
@@ -73,36 +53,26 @@ class ConsumerState(StrEnum):
     STABLE = "Stable"
 
 
-@dataclass(slots=True, eq=False)
-class ConsumerGroup:
+@dataclass(eq=False)
+class ConsumerGroup(ModernGroup[ConsumerMember, Assignment]):
     """A consumer group. It may contain classic members during online migration."""
 
-    group_id: str
-    group_epoch: int = FIRST_EPOCH
-    metadata_hash: int = 0
-    assignment_epoch: int = FIRST_EPOCH
-    assignment_timestamp_ms: int = NEVER
-    members: dict[str, ConsumerMember] = field(default_factory=dict)
-    static_members: dict[str, str] = field(default_factory=dict)
-    """Member ids by group instance id."""
-    targets: dict[str, Assignment] = field(default_factory=dict)
-    """Target assignments by member id."""
+    TYPE = GroupType.CONSUMER
+    KEYS = RecordKeys(
+        ConsumerGroupMetadataKey,
+        ConsumerGroupTargetAssignmentMetadataKey,
+        ConsumerGroupMemberMetadataKey,
+        ConsumerGroupTargetAssignmentMemberKey,
+        ConsumerGroupCurrentMemberAssignmentKey,
+        ConsumerGroupRegularExpressionKey,
+    )
+
     holders: dict[TopicIdPartition, str] = field(default_factory=dict)
     """The current owner of each partition, including partitions pending revocation."""
     patterns: dict[str, MatchedTopics] = field(default_factory=dict)
     """The topics matched by each subscription pattern."""
-    hashed_version: int = UNKNOWN_VERSION
-    """The version of the metadata that `metadata_hash` was last compared with. Not stored."""
 
     # -- the Group interface ----------------------------------------------------------------------------------------
-
-    @property
-    def group_type(self) -> GroupType:
-        return GroupType.CONSUMER
-
-    @property
-    def protocol_type(self) -> str:
-        return PROTOCOL_TYPE
 
     @property
     def state(self) -> ConsumerState:
@@ -117,10 +87,6 @@ class ConsumerGroup:
     @property
     def state_name(self) -> str:
         return self.state.value
-
-    @property
-    def is_empty(self) -> bool:
-        return not self.members
 
     def is_subscribed_to(self, topic: str) -> bool:
         return any(topic in self.topics_of(member) for member in self.members.values())
@@ -155,44 +121,10 @@ class ConsumerGroup:
     def check_offset_delete(self) -> None:
         """Allow the request: subscriptions are known, so each topic is checked separately."""
 
-    def check_delete(self) -> None:
-        if self.members:
-            raise NonEmptyGroup(f"group {self.group_id} has members")
-
-    def retention_start_ms(self, commit_timestamp_ms: int) -> int | None:
-        return commit_timestamp_ms
-
-    def touch(self, member_id: str) -> None:
-        """Do nothing: only heartbeats extend a session in this protocol."""
-
-    def close(self) -> None:
-        """Do nothing: `ConsumerProtocol` owns the timers."""
-
     # -- members --------------------------------------------------------------------------------------------------
 
-    def get_member(self, member_id: str) -> ConsumerMember:
-        """Return a member. Raises `UnknownMemberId`."""
-        member = self.members.get(member_id)
-        if member is None:
-            raise UnknownMemberId(f"there is no member {member_id} in group {self.group_id}")
-        return member
-
-    def find_static_member(self, instance_id: str) -> ConsumerMember | None:
-        member_id = self.static_members.get(instance_id)
-        return None if member_id is None else self.members[member_id]
-
-    def get_static_member(self, instance_id: str, member_id: str) -> ConsumerMember:
-        """Return a static member. Raises `UnknownMemberId`, or `FencedInstanceId` if it was replaced."""
-        member = self.find_static_member(instance_id)
-        if member is None:
-            raise UnknownMemberId(f"there is no instance {instance_id} in group {self.group_id}")
-        if member.member_id != member_id:
-            raise FencedInstanceId(f"member {member.member_id} has replaced {member_id} as {instance_id}")
-        return member
-
-    def get_claimed_member(self, member_id: str, instance_id: str | None) -> ConsumerMember:
-        """Return the claimed member, by instance id if there is one."""
-        return self.get_member(member_id) if instance_id is None else self.get_static_member(instance_id, member_id)
+    def new_member(self, member_id: str) -> ConsumerMember:
+        return ConsumerMember(member_id=member_id)
 
     def topics_of(self, member: ConsumerMember) -> frozenset[str]:
         """Return a member's subscribed topics, including the known matches of its pattern."""
@@ -236,28 +168,15 @@ class ConsumerGroup:
                 TopicPartition(topic_id=topic_id, partitions=numbers) for topic_id, numbers in by_topic(target).items()
             ]
         )
-        return CoordinatorRecord(self._target_key(member_id), value, VALUE_VERSION)
-
-    def _target_key(self, member_id: str) -> ConsumerGroupTargetAssignmentMemberKey:
-        return ConsumerGroupTargetAssignmentMemberKey(group_id=self.group_id, member_id=member_id)
-
-    def member_tombstones(self, member_id: str) -> list[CoordinatorRecord]:
-        """Return the records that remove a member."""
-        return _tombstones(
-            ConsumerGroupCurrentMemberAssignmentKey(group_id=self.group_id, member_id=member_id),
-            self._target_key(member_id),
-            ConsumerGroupMemberMetadataKey(group_id=self.group_id, member_id=member_id),
-        )
+        return CoordinatorRecord(self.KEYS.target(group_id=self.group_id, member_id=member_id), value, VALUE_VERSION)
 
     def tombstones(self) -> list[CoordinatorRecord]:
         return [
             *(record for member_id in self.members for record in self.member_tombstones(member_id)),
-            *_tombstones(
-                *(pattern_key(self.group_id, pattern) for pattern in self.patterns),
-                ConsumerGroupTargetAssignmentMetadataKey(group_id=self.group_id),
-                ConsumerGroupPartitionMetadataKey(group_id=self.group_id),  # left by Kafka up to 4.1
-                ConsumerGroupMetadataKey(group_id=self.group_id),
-            ),
+            *(tombstone(pattern_key(self.group_id, pattern)) for pattern in self.patterns),
+            tombstone(ConsumerGroupTargetAssignmentMetadataKey(group_id=self.group_id)),
+            tombstone(ConsumerGroupPartitionMetadataKey(group_id=self.group_id)),  # left by Kafka up to 4.1
+            tombstone(ConsumerGroupMetadataKey(group_id=self.group_id)),
         ]
 
     def records(self) -> Iterable[CoordinatorRecord]:
@@ -273,98 +192,25 @@ class ConsumerGroup:
 
     # -- replay ---------------------------------------------------------------------------------------------------
 
-    def copy(self) -> ConsumerGroup:
-        """Return a copy for a `Draft` to modify."""
-        return replace(
-            self,
-            members=dict(self.members),
-            static_members=dict(self.static_members),
-            targets=dict(self.targets),
-            holders=dict(self.holders),
-            patterns=dict(self.patterns),
-        )
+    def read_target(self, value: ConsumerGroupTargetAssignmentMemberValue) -> Assignment:
+        return of_topics((topic.topic_id, topic.partitions) for topic in value.topic_partitions)
 
-    def replay(self, record: CoordinatorRecord) -> None:
-        """Apply one record. Any order is valid, because compaction keeps only each key's newest record."""
-        match record.key:
-            case ConsumerGroupMetadataKey():
-                self._replay_epoch(record.value)
-            case ConsumerGroupTargetAssignmentMetadataKey():
-                self._replay_assignment_epoch(record.value)
-            case ConsumerGroupMemberMetadataKey(member_id=member_id):
-                self._replay_subscription(member_id, record.value)
-            case ConsumerGroupTargetAssignmentMemberKey(member_id=member_id):
-                self._replay_target(member_id, record.value)
-            case ConsumerGroupCurrentMemberAssignmentKey(member_id=member_id):
-                self._replay_assignment(member_id, record.value)
-            case ConsumerGroupRegularExpressionKey(regular_expression=pattern):
-                self._replay_pattern(pattern, record.value)
+    def on_reassigned(self, old: ConsumerMember, new: ConsumerMember | None) -> None:
+        for partition in old.partitions:
+            if self.holders.get(partition) == old.member_id:
+                del self.holders[partition]
+        if new is not None:
+            self.holders |= dict.fromkeys(new.partitions, new.member_id)
 
-    def _replay_epoch(self, value: Message | None) -> None:
-        if isinstance(value, ConsumerGroupMetadataValue):
-            self.group_epoch = value.epoch
-            self.metadata_hash = value.metadata_hash
-
-    def _replay_assignment_epoch(self, value: Message | None) -> None:
-        if isinstance(value, ConsumerGroupTargetAssignmentMetadataValue):
-            self.assignment_epoch = value.assignment_epoch
-            self.assignment_timestamp_ms = value.assignment_timestamp
-
-    def _replay_subscription(self, member_id: str, value: Message | None) -> None:
-        old = self.members.get(member_id)
-        if old is not None and old.instance_id is not None and self.static_members.get(old.instance_id) == member_id:
-            del self.static_members[old.instance_id]
+    def replay_extra(
+        self, key: ConsumerGroupRegularExpressionKey, value: ConsumerGroupRegularExpressionValue | None
+    ) -> None:
         if value is None:
-            self._release(member_id)
-            self.members.pop(member_id, None)
-            return
-        assert isinstance(value, ConsumerGroupMemberMetadataValue)
-        member = (old or ConsumerMember(member_id=member_id)).with_subscription(value)
-        self.members[member_id] = member
-        if member.instance_id is not None:
-            self.static_members[member.instance_id] = member_id
-
-    def _replay_target(self, member_id: str, value: Message | None) -> None:
-        if value is None:
-            self.targets.pop(member_id, None)
-            return
-        assert isinstance(value, ConsumerGroupTargetAssignmentMemberValue)
-        self.targets[member_id] = of_topics((topic.topic_id, topic.partitions) for topic in value.topic_partitions)
-
-    def _replay_assignment(self, member_id: str, value: Message | None) -> None:
-        self._release(member_id)
-        old = self.members.get(member_id)
-        if value is None:
-            if old is not None:
-                bare = ConsumerMember(member_id=member_id)
-                self.members[member_id] = replace(
-                    old,
-                    member_epoch=bare.member_epoch,
-                    previous_member_epoch=bare.previous_member_epoch,
-                    state=bare.state,
-                    assigned=bare.assigned,
-                    pending_revocation=bare.pending_revocation,
-                )
-            return
-        assert isinstance(value, ConsumerGroupCurrentMemberAssignmentValue)
-        member = (old or ConsumerMember(member_id=member_id)).with_assignment(value)
-        self.members[member_id] = member
-        for partition in member.partitions:
-            self.holders[partition] = member_id
-
-    def _release(self, member_id: str) -> None:
-        member = self.members.get(member_id)
-        if member is not None:
-            for partition in member.partitions:
-                if self.holders.get(partition) == member_id:
-                    del self.holders[partition]
-
-    def _replay_pattern(self, pattern: str, value: Message | None) -> None:
-        if value is None:
-            self.patterns.pop(pattern, None)
-            return
-        assert isinstance(value, ConsumerGroupRegularExpressionValue)
-        self.patterns[pattern] = MatchedTopics(frozenset(value.topics), value.version, value.timestamp)
+            self.patterns.pop(key.regular_expression, None)
+        else:
+            self.patterns[key.regular_expression] = MatchedTopics(
+                frozenset(value.topics), value.version, value.timestamp
+            )
 
     def target_of(self, member_id: str) -> Assignment:
         return self.targets.get(member_id, NO_PARTITIONS)
@@ -374,7 +220,3 @@ def _stale(member: ConsumerMember, epoch: int) -> KafkaError:
     """Return the epoch mismatch error of the member's protocol."""
     kind = StaleMemberEpoch if member.classic is None else IllegalGeneration
     return kind(f"member {member.member_id} is in epoch {member.member_epoch}, not {epoch}")
-
-
-def _tombstones(*keys: Message) -> list[CoordinatorRecord]:
-    return [CoordinatorRecord(key, None, -1) for key in keys]

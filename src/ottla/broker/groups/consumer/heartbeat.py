@@ -17,16 +17,18 @@ from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from ottla.broker.groups.assignors import ASSIGNORS, AssignableMember, TopicIdPartition
-from ottla.broker.groups.consumer.group import NEVER, UNKNOWN_VERSION, ConsumerGroup
-from ottla.broker.groups.consumer.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH, ConsumerMember
+from ottla.broker.groups.consumer.group import ConsumerGroup
+from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.consumer.reconciliation import ReconcileContext, Target, reconcile
 from ottla.broker.groups.consumer.requests import Heartbeat
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, check_pattern, match_topics, pattern_key
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.modern.draft import Draft, check_size, is_assignment_due, maybe_raise_epoch, set_targets
+from ottla.broker.groups.modern.group import UNKNOWN_VERSION
+from ottla.broker.groups.modern.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.broker.groups.shard import tombstone
-from ottla.errors import FencedMemberEpoch, GroupMaxSizeReached, InvalidRegularExpression, UnreleasedInstanceId
+from ottla.errors import FencedMemberEpoch, InvalidRegularExpression, UnreleasedInstanceId
 from ottla.model import TopicId
-from ottla.protocol.internal.framing import CoordinatorRecord
 
 T = TypeVar("T")
 
@@ -43,30 +45,12 @@ class HeartbeatContext:
     now_ms: int
 
 
-class Draft:
-    """A copy-on-write view of a group as it will be once `records` are committed."""
-
-    __slots__ = ("_is_copy", "group", "records")
-
-    def __init__(self, group: ConsumerGroup, records: Iterable[CoordinatorRecord] = ()) -> None:
-        """`group` must already reflect `records`."""
-        self.group = group
-        self.records: list[CoordinatorRecord] = list(records)
-        self._is_copy = False
-
-    def apply(self, *records: CoordinatorRecord) -> None:
-        if not self._is_copy:
-            self.group = self.group.copy()
-            self._is_copy = True
-        for record in records:
-            self.records.append(record)
-            self.group.replay(record)
-
-
 # -- heartbeats --------------------------------------------------------------------------------------------------------
 
 
-def decide_heartbeat(draft: Draft, beat: Heartbeat, context: HeartbeatContext) -> tuple[ConsumerMember, ConsumerMember]:
+def decide_heartbeat(
+    draft: Draft[ConsumerGroup], beat: Heartbeat, context: HeartbeatContext
+) -> tuple[ConsumerMember, ConsumerMember]:
     """Apply a heartbeat and return the member before and after it. Raises the error for the member."""
     check_size(draft.group, beat.member_id, context.max_size)
     before = _find_member(draft, beat)
@@ -87,14 +71,8 @@ def decide_heartbeat(draft: Draft, beat: Heartbeat, context: HeartbeatContext) -
     return before, advance(draft, before, updated, beat.owned, context)
 
 
-def check_size(group: ConsumerGroup, member_id: str, max_size: int) -> None:
-    """Raise `GroupMaxSizeReached` for a new member of a full group."""
-    if len(group.members) >= max_size and member_id not in group.members:
-        raise GroupMaxSizeReached(f"group {group.group_id} has {max_size} members already")
-
-
 def advance(
-    draft: Draft,
+    draft: Draft[ConsumerGroup],
     before: ConsumerMember,
     updated: ConsumerMember,
     owned: AbstractSet[TopicIdPartition] | None,
@@ -126,7 +104,7 @@ def _newer(updated: T | None, known: T) -> T:
 # -- 1. find the member ------------------------------------------------------------------------------------------------
 
 
-def _find_member(draft: Draft, beat: Heartbeat) -> ConsumerMember:
+def _find_member(draft: Draft[ConsumerGroup], beat: Heartbeat) -> ConsumerMember:
     if beat.member_epoch == JOIN_EPOCH:
         return join_member(draft, beat.member_id, beat.instance_id)
     member = draft.group.get_claimed_member(beat.member_id, beat.instance_id)
@@ -134,7 +112,9 @@ def _find_member(draft: Draft, beat: Heartbeat) -> ConsumerMember:
     return member
 
 
-def join_member(draft: Draft, member_id: str, instance_id: str | None, *, is_classic: bool = False) -> ConsumerMember:
+def join_member(
+    draft: Draft[ConsumerGroup], member_id: str, instance_id: str | None, *, is_classic: bool = False
+) -> ConsumerMember:
     """Return the joining member: new, rejoining, or replacing a static member.
 
     Raises `UnreleasedInstanceId` if the static member has not left, unless either side uses the classic protocol, which
@@ -178,14 +158,18 @@ def _check_new_pattern(group: ConsumerGroup, pattern: str) -> None:
         check_pattern(pattern)
 
 
-def _drop_unused_patterns(draft: Draft) -> None:
+def _drop_unused_patterns(draft: Draft[ConsumerGroup]) -> None:
     unused = draft.group.patterns.keys() - draft.group.subscribed_patterns()
     for pattern in sorted(unused):
         draft.apply(tombstone(pattern_key(draft.group.group_id, pattern)))
 
 
 def decide_patterns(
-    draft: Draft, topics: GroupTopics, matched_version: int, now_ms: int, may_describe: Callable[[str], bool]
+    draft: Draft[ConsumerGroup],
+    topics: GroupTopics,
+    matched_version: int,
+    now_ms: int,
+    may_describe: Callable[[str], bool],
 ) -> None:
     """Match all patterns again, and bump the group epoch if the matches changed."""
     is_due = False
@@ -204,27 +188,12 @@ def decide_patterns(
     maybe_raise_epoch(draft, topics, is_due=is_due)
 
 
-# -- 3. the group's epoch ---------------------------------------------------------------------------------------------
-
-
-def maybe_raise_epoch(draft: Draft, topics: GroupTopics, *, is_due: bool) -> None:
-    """Bump the group epoch if `is_due` or if the subscribed topics' metadata changed."""
-    group = draft.group
-    if not is_due and group.hashed_version == topics.version:
-        return
-    metadata_hash = topics.hash(group.subscribed_topics())
-    if is_due or metadata_hash != group.metadata_hash:
-        draft.apply(group.epoch_record(group.group_epoch + 1, metadata_hash))
-    draft.group.hashed_version = topics.version
-
-
 # -- 4. the target ----------------------------------------------------------------------------------------------------
 
 
-def _maybe_assign(draft: Draft, context: HeartbeatContext) -> None:
+def _maybe_assign(draft: Draft[ConsumerGroup], context: HeartbeatContext) -> None:
     group = draft.group
-    is_soon = context.now_ms < group.assignment_timestamp_ms + context.assignment_interval_ms
-    if group.group_epoch == group.assignment_epoch or is_soon:
+    if not is_assignment_due(group, context.assignment_interval_ms, context.now_ms):
         return
     topics = context.topics.find(group.subscribed_topics())
     assignor = ASSIGNORS[group.choose_assignor(context.assignors[0])]
@@ -232,12 +201,7 @@ def _maybe_assign(draft: Draft, context: HeartbeatContext) -> None:
         {member_id: _assignable(group, member_id, context.topics) for member_id in sorted(group.members)},
         {topic.topic_id: len(topic.partitions) for topic in topics},
     )
-    changed = [
-        group.target_record(member_id, target)
-        for member_id, target in targets.items()
-        if target != group.targets.get(member_id)
-    ]
-    draft.apply(*changed, group.assignment_epoch_record(group.group_epoch, context.now_ms))
+    set_targets(draft, targets, context.now_ms)
 
 
 def _assignable(group: ConsumerGroup, member_id: str, topics: GroupTopics) -> AssignableMember:
@@ -254,7 +218,7 @@ def _subscribed_ids(group: ConsumerGroup, member: ConsumerMember, topics: GroupT
 
 
 def _reconcile(
-    draft: Draft,
+    draft: Draft[ConsumerGroup],
     updated: ConsumerMember,
     owned: AbstractSet[TopicIdPartition] | None,
     context: HeartbeatContext,
@@ -282,22 +246,14 @@ def _reconcile(
 # -- departures --------------------------------------------------------------------------------------------------------
 
 
-def remove_members(draft: Draft, member_ids: Iterable[str]) -> None:
+def remove_members(draft: Draft[ConsumerGroup], member_ids: Iterable[str]) -> None:
     """Remove members; the caller then downgrades the group or calls `decide_after_removal`."""
     for member_id in member_ids:
         draft.apply(*draft.group.member_tombstones(member_id))
     _drop_unused_patterns(draft)
 
 
-def decide_after_removal(draft: Draft, topics: GroupTopics) -> None:
-    """Bump the group epoch after a removal. An empty group counts as assigned."""
-    maybe_raise_epoch(draft, topics, is_due=True)
-    group = draft.group
-    if group.is_empty:
-        draft.apply(group.assignment_epoch_record(group.group_epoch, NEVER))
-
-
-def decide_static_leave(draft: Draft, member: ConsumerMember) -> None:
+def decide_static_leave(draft: Draft[ConsumerGroup], member: ConsumerMember) -> None:
     """Keep a static member's assignment until it rejoins or its session expires."""
     left = replace(
         member,

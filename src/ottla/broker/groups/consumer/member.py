@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import IntEnum
-from typing import Final
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.classic.requests import AssignmentProtocol
+from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState, ModernMember
 from ottla.model import TopicId
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import (
@@ -20,32 +19,6 @@ from ottla.protocol.internal.group_records import (
     ConsumerGroupMemberMetadataValue,
     TopicPartitions,
 )
-
-JOIN_EPOCH: Final = 0
-"""Sent to join; also a member's epoch before its first assignment."""
-LEAVE_EPOCH: Final = -1
-"""Sent to leave permanently."""
-STATIC_LEAVE_EPOCH: Final = -2
-"""Sent by a static member to leave temporarily; also its epoch until it rejoins."""
-
-VALUE_VERSION: Final = 0
-
-
-class MemberState(IntEnum):
-    """A member's reconciliation state, as stored."""
-
-    STABLE = 0
-    """It has its epoch's target assignment."""
-    UNREVOKED_PARTITIONS = 1
-    """It has not yet acknowledged a revocation."""
-    UNRELEASED_PARTITIONS = 2
-    """It waits for partitions that other members still own."""
-    UNKNOWN = 127
-    """Written by a newer Kafka."""
-
-    @classmethod
-    def _missing_(cls, value: object) -> MemberState:
-        return cls.UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,37 +34,20 @@ Epochs = Mapping[TopicIdPartition, int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConsumerMember:
+class ConsumerMember(ModernMember):
     """A member. It exclusively owns both `assigned` and `pending_revocation`."""
 
-    member_id: str
-    instance_id: str | None = None
-    rack_id: str | None = None
-    client_id: str = ""
-    client_host: str = ""
-    rebalance_timeout_ms: int = -1
     subscribed_topics: frozenset[str] = frozenset()
     subscribed_pattern: str = ""
     server_assignor: str | None = None
     classic: ClassicMember | None = None
-    member_epoch: int = JOIN_EPOCH
-    previous_member_epoch: int = JOIN_EPOCH
-    state: MemberState = MemberState.STABLE
     assigned: Epochs = field(default_factory=dict)
     pending_revocation: Epochs = field(default_factory=dict)
-
-    @property
-    def has_left_temporarily(self) -> bool:
-        """Whether this static member left and is expected to rejoin."""
-        return self.member_epoch == STATIC_LEAVE_EPOCH
 
     @property
     def partitions(self) -> list[TopicIdPartition]:
         """All partitions that the member owns."""
         return [*self.assigned, *self.pending_revocation]
-
-    def is_reconciled_to(self, assignment_epoch: int) -> bool:
-        return self.state is MemberState.STABLE and self.member_epoch == assignment_epoch
 
     def may_commit(self, partition: TopicIdPartition, epoch: int) -> bool:
         """Return whether the member has owned `partition` continuously since `epoch`."""

@@ -12,7 +12,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
-from ottla.broker.groups.consumer.member import ConsumerMember, Epochs, MemberState
+from ottla.broker.groups.consumer.member import ConsumerMember, Epochs
+from ottla.broker.groups.modern.member import MemberState
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
 

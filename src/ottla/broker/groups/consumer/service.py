@@ -9,34 +9,34 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 from uuid import UUID
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
-from ottla.broker.groups.consumer.group import GROUP_KEYS, NEVER, ConsumerGroup
+from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import (
-    Draft,
     HeartbeatContext,
-    decide_after_removal,
     decide_heartbeat,
     decide_patterns,
     decide_static_leave,
     remove_members,
 )
-from ottla.broker.groups.consumer.member import JOIN_EPOCH, LEAVE_EPOCH, ConsumerMember, MemberState
+from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_records, is_downgrade_due, upgrade_records
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome, HeartbeatReply
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.modern.draft import Draft, decide_after_removal
+from ottla.broker.groups.modern.group import NEVER
+from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH, MemberState
+from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.broker.groups.shard import GroupShard
-from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import GroupIdNotFound, KafkaError, RebalanceInProgress
 from ottla.model import format_uuid
 from ottla.protocol.internal.framing import CoordinatorRecord
-from ottla.protocol.internal.group_records import ConsumerGroupMemberMetadataKey, ConsumerGroupMetadataKey
 
 _log = logging.getLogger(__name__)
 
@@ -44,26 +44,8 @@ MIN_MATCH_INTERVAL_MS: Final = 10_000
 """Patterns of a group are not matched more often than this."""
 
 
-@dataclass(slots=True)
-class MemberTimers:
-    """A member's deadlines by name; each removes the member when it expires."""
-
-    deadlines: dict[str, Deadline] = field(default_factory=dict)
-
-    def cancel(self, name: str) -> None:
-        deadline = self.deadlines.pop(name, None)
-        if deadline is not None:
-            deadline.cancel()
-
-    def cancel_all(self) -> None:
-        for name in list(self.deadlines):
-            self.cancel(name)
-
-
-class ConsumerProtocol:
+class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
     """Serves the consumer groups of one shard."""
-
-    __slots__ = ("_classic", "_matched_versions", "_matching", "_services", "_shard", "_timers", "settings", "topics")
 
     def __init__(
         self,
@@ -74,32 +56,13 @@ class ConsumerProtocol:
         classic: ClassicProtocol,
     ) -> None:
         """`classic` takes over downgraded groups."""
-        self._shard = shard
+        super().__init__(ConsumerGroup, shard, settings, topics)
         self._services = services
         self._classic = classic
-        self.settings = settings
-        self.topics = topics
-        self._timers: dict[tuple[str, str], MemberTimers] = {}
         self._matching: set[str] = set()
         self._matched_versions: dict[str, int] = {}
-        for key in GROUP_KEYS:
-            shard.on_replay(key, self._replay)
-        shard.on_loaded(self._start_sessions)
 
     # -- groups ---------------------------------------------------------------------------------------------------
-
-    def find(self, group_id: str) -> ConsumerGroup | None:
-        group = self._shard.groups.get(group_id)
-        return group if isinstance(group, ConsumerGroup) else None
-
-    def get(self, group_id: str) -> ConsumerGroup:
-        """Return a consumer group. Raises `GroupIdNotFound` with Kafka's message, which its tools display."""
-        group = self._shard.groups.get(group_id)
-        if group is None:
-            raise GroupIdNotFound(f"Group {group_id} not found.")
-        if not isinstance(group, ConsumerGroup):
-            raise GroupIdNotFound(f"Group {group_id} is not a consumer group.")
-        return group
 
     def heartbeat_context(self, group_id: str) -> HeartbeatContext:
         return HeartbeatContext(
@@ -110,17 +73,18 @@ class ConsumerProtocol:
             self._services.clock.wall_ms(),
         )
 
-    def commit(self, draft: Draft) -> None:
+    def commit(self, draft: Draft[ConsumerGroup]) -> None:
         """Commit a draft. Raises `NotCoordinator`, leaving the state unchanged."""
         group_id = draft.group.group_id
         replaced = self._shard.groups.get(group_id)
         if isinstance(replaced, ClassicGroup) and draft.records:
             for member in list(replaced.members.values()):
                 member.dismiss(RebalanceInProgress(), include_id=True)
-        self._shard.commit(draft.records)
-        group = self.find(group_id)
-        if group is not None:
-            group.hashed_version = draft.group.hashed_version
+        super().commit(draft)
+
+    def _forget_group(self, group_id: str) -> None:
+        super()._forget_group(group_id)
+        self._matched_versions.pop(group_id, None)
 
     # -- heartbeats -----------------------------------------------------------------------------------------------
 
@@ -151,7 +115,7 @@ class ConsumerProtocol:
             assigned=member.assigned.keys() if sends_assignment else None,
         )
 
-    def _draft_for(self, beat: Heartbeat) -> Draft:
+    def _draft_for(self, beat: Heartbeat) -> Draft[ConsumerGroup]:
         """Return a draft of the existing, new or upgraded group."""
         found = self._shard.groups.get(beat.group_id)
         if isinstance(found, ConsumerGroup):
@@ -191,7 +155,7 @@ class ConsumerProtocol:
         elif classic.can_rebalance():
             self._classic.prepare_rebalance(classic, "the last consumer protocol member left")
 
-    def maybe_downgrade(self, draft: Draft) -> ClassicGroup | None:
+    def maybe_downgrade(self, draft: Draft[ConsumerGroup]) -> ClassicGroup | None:
         """Commit a draft as a classic group if all its members use that protocol."""
         group = draft.group
         if not is_downgrade_due(group, self.settings.migration_policy, self.settings.max_classic_size):
@@ -204,53 +168,16 @@ class ConsumerProtocol:
 
     # -- time -----------------------------------------------------------------------------------------------------
 
-    def timers_of(self, group_id: str, member_id: str) -> MemberTimers:
-        return self._timers.setdefault((group_id, member_id), MemberTimers())
-
     def start_session(self, group_id: str, member: ConsumerMember) -> None:
-        """Start or extend a member's session."""
-        milliseconds = (
-            self.settings.integer(group_id, "consumer.session.timeout.ms")
-            if member.classic is None
-            else member.classic.session_timeout_ms
-        )
-        self.set_deadline(group_id, member.member_id, "session", milliseconds)
+        if member.classic is None:
+            super().start_session(group_id, member)
+        else:
+            self.set_deadline(group_id, member.member_id, "session", member.classic.session_timeout_ms)
 
-    def watch_revocation(self, group_id: str, before: ConsumerMember, member: ConsumerMember) -> None:
-        """Start the rebalance timeout when a member is asked to revoke partitions."""
-        if member.state is not MemberState.UNREVOKED_PARTITIONS:
-            self.timers_of(group_id, member.member_id).cancel("revocation")
-        elif member != before and member.classic is None:
-            self.set_deadline(group_id, member.member_id, "revocation", member.rebalance_timeout_ms)
-
-    def set_deadline(self, group_id: str, member_id: str, name: str, milliseconds: int) -> None:
-        """Remove the member after `milliseconds`, unless the deadline is reset or cancelled."""
-        deadlines = self.timers_of(group_id, member_id).deadlines
-        deadline = deadlines.get(name)
-        if deadline is None:
-            expire = partial(self._expire, group_id, member_id, name)
-            deadline = deadlines[name] = self._shard.log.deadline(expire)
-        deadline.set(milliseconds)
-
-    def _expire(self, group_id: str, member_id: str, name: str) -> None:
-        group = self.find(group_id)
-        if group is None or member_id not in group.members:
-            return
-        _log.info("removing timed-out member", extra={"group": group_id, "member": member_id, "timeout": name})
-        try:
-            self.remove(group, [member_id])
-        except KafkaError as error:
-            _log.warning("failed to remove a member", extra={"group": group_id, "member": member_id, "error": error})
-
-    def _start_sessions(self) -> None:
-        """Give every member that was loaded a new session."""
-        for group in self._shard.groups.values():
-            if isinstance(group, ConsumerGroup):
-                for member in group.members.values():
-                    self.start_session(group.group_id, member)
-                    if member.state is MemberState.UNREVOKED_PARTITIONS and member.classic is None:
-                        milliseconds = member.rebalance_timeout_ms
-                        self.set_deadline(group.group_id, member.member_id, "revocation", milliseconds)
+    def watch_revocation(self, group_id: str, before: ConsumerMember | None, member: ConsumerMember) -> None:
+        """Classic members have a join timeout instead."""
+        if member.classic is None or member.state is not MemberState.UNREVOKED_PARTITIONS:
+            super().watch_revocation(group_id, before, member)
 
     # -- patterns -------------------------------------------------------------------------------------------------
 
@@ -280,27 +207,6 @@ class ConsumerProtocol:
             self.commit(draft)
         except KafkaError as error:
             _log.warning("failed to resolve subscription patterns", extra={"group": group_id, "error": error})
-
-    # -- replay ---------------------------------------------------------------------------------------------------
-
-    def _replay(self, record: CoordinatorRecord) -> None:
-        group_id: str = record.key.group_id  # type: ignore[attr-defined]  # every key of GROUP_KEYS has it
-        group = self.find(group_id)
-        if group is None:
-            if record.value is None:
-                return
-            group = self._shard.groups[group_id] = ConsumerGroup(group_id)
-        group.replay(record)
-        if record.value is None and isinstance(record.key, ConsumerGroupMemberMetadataKey):
-            self._forget_member(group_id, record.key.member_id)
-        elif record.value is None and isinstance(record.key, ConsumerGroupMetadataKey):
-            del self._shard.groups[group_id]
-            self._matched_versions.pop(group_id, None)
-
-    def _forget_member(self, group_id: str, member_id: str) -> None:
-        timers = self._timers.pop((group_id, member_id), None)
-        if timers is not None:
-            timers.cancel_all()
 
 
 def _group_from_records(group_id: str, records: Iterable[CoordinatorRecord]) -> ConsumerGroup:
