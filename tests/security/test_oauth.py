@@ -97,9 +97,9 @@ async def is_accepted(running, token):
 
 @asynchronous
 async def test_signature_issuer_audience_and_times_are_checked(provider):
-    now, token = provider.clock.wall_ms() // 1000, provider.token
     provider.published = list(KEYS)
     async with provider.broker() as running:
+        now, token = provider.clock.wall_ms() // 1000, provider.token
         for good in (token(), token("ES256"), token(aud=["x", "kafka"]), token(exp=now - 5), token(nbf=now + 5)):
             assert await is_accepted(running, good)
         for bad in (

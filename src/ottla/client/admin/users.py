@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import secrets
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
@@ -36,6 +35,7 @@ from ottla.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     UserName,
 )
+from ottla.security.sasl.scram import salt_password
 
 DEFAULT_ENTITY: Final = "<default>"
 """All users, client ids or addresses that have no quota of their own."""
@@ -220,5 +220,5 @@ class Users:
 
 def salted(password: str, salt: bytes, mechanism: ScramMechanism, iterations: int) -> bytes:
     """Return the SaltedPassword of RFC 5802."""
-    digest = "sha256" if mechanism is ScramMechanism.SHA_256 else "sha512"
-    return hashlib.pbkdf2_hmac(digest, password.encode(), salt, iterations)
+    name = "SCRAM-SHA-256" if mechanism is ScramMechanism.SHA_256 else "SCRAM-SHA-512"
+    return salt_password(name, password, salt, iterations)
