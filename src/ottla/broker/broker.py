@@ -176,6 +176,7 @@ class Broker:
                 runtime=self._shard_services(),
                 services=GroupServices(self.clock, self.metadata.settings, new_uuid=lambda: str(uuid4())),
                 metadata=self.metadata.view,
+                share_calls=self.share_calls,
                 is_read_only=self._is_read_only,
             )
         return self._groups

@@ -27,13 +27,11 @@ NO_TIERS: Final = "No effect: there is no tiered storage."
 NO_JAVA: Final = "No effect: Ottla cannot load Java classes."
 NO_PURGE: Final = "No effect: completed requests are removed immediately."
 OWN_BUFFERS: Final = "No effect: Ottla manages its own buffering and timing."
-NO_DEAD_LETTERS: Final = "No effect: dead letters are not supported."
 NO_EARLY_START: Final = "No effect: Ottla opens all listeners when it is ready."
 OWN_CLEANER_BUFFERS: Final = "No effect: the cleaner's memory follows from `log.cleaner.dedupe.buffer.size`."
 NO_AVERAGES: Final = "No effect: the monitoring system computes averages."
 OWN_READS: Final = "No effect: Ottla sizes these reads itself."
 NO_BACKOFF: Final = "No effect: the request waits for the previous transaction to complete."
-NO_SHARE_GROUPS: Final = "No effect: share groups are not supported."
 NO_STREAMS_GROUPS: Final = "No effect: streams groups are not supported."
 NO_CLIENT_METRICS: Final = "No effect: Ottla does not collect client metrics."
 NO_DELAY: Final = "No effect: files are deleted immediately."
@@ -168,11 +166,9 @@ BROKER: Final[Mapping[str, str]] = {
     "delete.topic.enable": "Whether topics may be deleted; with `false` the request is rejected.",
     "early.start.listeners": "Listeners that open before the broker is ready. " + NO_EARLY_START,
     "errors.deadletterqueue.auto.create.topics.enable": (
-        "Whether dead letter topics of share groups are created automatically. " + NO_DEAD_LETTERS
+        "Whether dead letter topics of share groups are created automatically."
     ),
-    "errors.deadletterqueue.topic.name.prefix": (
-        "Name prefix of automatically created dead letter topics. " + NO_DEAD_LETTERS
-    ),
+    "errors.deadletterqueue.topic.name.prefix": ("Required name prefix of dead letter topics."),
     "fetch.max.bytes": "Maximum size in bytes of a fetch response. The first batch is returned even if it is larger.",
     "fetch.purgatory.purge.interval.requests": "Number of delayed fetches between purges of the purgatory. " + NO_PURGE,
     "follower.fetch.last.tiered.offset.enable": (
@@ -222,11 +218,11 @@ BROKER: Final[Mapping[str, str]] = {
     "group.max.session.timeout.ms": "Longest session timeout, in milliseconds, that a classic member may request.",
     "group.max.size": "Maximum number of members of one classic group.",
     "group.min.session.timeout.ms": "Shortest session timeout, in milliseconds, that a classic member may request.",
-    "group.share.assignors": "Assignors of share groups; the first is used. " + NO_SHARE_GROUPS,
+    "group.share.assignors": "Assignors of share groups; the first is used. No effect: `simple` is always used.",
     "group.share.dlq.manager.class.name": "Java class that writes dead letters of share groups. " + NO_JAVA,
     "group.share.initialize.retry.interval.ms": (
         "Milliseconds before the state of a share group's partition is initialised again after a failure. "
-        + NO_SHARE_GROUPS
+        "No effect: the next heartbeat retries."
     ),
     "group.share.max.assignment.interval.ms": (
         "Longest assignment interval, in milliseconds, that a share group may set."
@@ -236,8 +232,8 @@ BROKER: Final[Mapping[str, str]] = {
     "group.share.max.partition.max.record.locks": "Largest number of locked records that a share group may set.",
     "group.share.max.record.lock.duration.ms": "Longest lock, in milliseconds, that a share group may set.",
     "group.share.max.session.timeout.ms": "Longest session timeout, in milliseconds, that a share group may set.",
-    "group.share.max.share.sessions": "Maximum number of share sessions that the broker keeps. " + NO_SHARE_GROUPS,
-    "group.share.max.size": "Maximum number of members of one share group. " + NO_SHARE_GROUPS,
+    "group.share.max.share.sessions": "Maximum number of share sessions that the broker keeps.",
+    "group.share.max.size": "Maximum number of members of one share group.",
     "group.share.min.assignment.interval.ms": (
         "Shortest assignment interval, in milliseconds, that a share group may set."
     ),
@@ -567,14 +563,16 @@ BROKER: Final[Mapping[str, str]] = {
         "Maximum size in bytes of a buffer that the share coordinator keeps between writes. " + OWN_BUFFERS
     ),
     "share.coordinator.cold.partition.snapshot.interval.ms": (
-        "Interval in milliseconds between snapshots of share partitions that do not change. " + NO_SHARE_GROUPS
+        "Interval in milliseconds between snapshots of share partitions that do not change. "
+        "No effect: pruning writes them."
     ),
     "share.coordinator.load.buffer.size": "Bytes read at a time when the share coordinator loads. " + OWN_READS,
     "share.coordinator.snapshot.update.records.per.snapshot": (
-        "Changes of a share partition's state between of its snapshots. " + NO_SHARE_GROUPS
+        "Changes of a share partition's state between two of its snapshots."
     ),
     "share.coordinator.state.topic.compression.codec": (
-        "Compression codec of `__share_group_state`: 0 is none, 1 gzip, 2 snappy, 3 lz4, 4 zstd. " + NO_SHARE_GROUPS
+        "Compression codec of `__share_group_state`: 0 is none, 1 gzip, 2 snappy, 3 lz4, 4 zstd. "
+        "No effect: its batches are small."
     ),
     "share.coordinator.state.topic.min.isr": (
         "Minimum in-sync replicas of `__share_group_state`. Ottla's default is 1, since it has one broker."
@@ -583,16 +581,14 @@ BROKER: Final[Mapping[str, str]] = {
         "Partitions of `__share_group_state` when it is created; must not change afterwards."
     ),
     "share.coordinator.state.topic.prune.interval.ms": (
-        "Interval in milliseconds between deletions of obsolete records of `__share_group_state`. " + NO_SHARE_GROUPS
+        "Interval in milliseconds between deletions of obsolete records of `__share_group_state`."
     ),
     "share.coordinator.state.topic.replication.factor": (
         "Replicas of `__share_group_state` when it is created. Ottla's default is 1, since it has one broker."
     ),
     "share.coordinator.state.topic.segment.bytes": "Segment size of `__share_group_state` in bytes.",
     "share.coordinator.threads": "Threads of the share coordinator. " + ONE_LOOP,
-    "share.coordinator.write.timeout.ms": (
-        "Timeout in milliseconds for a write of the share coordinator. " + NO_SHARE_GROUPS
-    ),
+    "share.coordinator.write.timeout.ms": ("Timeout in milliseconds for a write of the share coordinator."),
     "share.fetch.purgatory.purge.interval.requests": (
         "Number of delayed share fetches between purges of the purgatory. " + NO_PURGE
     ),
@@ -760,9 +756,7 @@ TOPIC: Final[Mapping[str, str]] = {
     "delete.retention.ms": (
         "Milliseconds for which a compacted log keeps a tombstone, so that slow consumers still see it."
     ),
-    "errors.deadletterqueue.group.enable": (
-        "Whether share groups may write undeliverable records to this topic. " + NO_DEAD_LETTERS
-    ),
+    "errors.deadletterqueue.group.enable": ("Whether share groups may write undeliverable records to this topic."),
     "file.delete.delay.ms": "Delay in milliseconds before a file that was removed from the log is deleted.",
     "flush.messages": "Trigger an fsync after this many records; only adds flushes to those of `ottla.flush.policy`.",
     "flush.ms": (
@@ -845,41 +839,28 @@ GROUP: Final[Mapping[str, str]] = {
         "Milliseconds without a heartbeat after which a member of a consumer group is removed."
     ),
     "errors.deadletterqueue.copy.record.enable": (
-        "Whether an undeliverable record goes to the dead letter topic with its key and value. " + NO_DEAD_LETTERS
+        "Whether an undeliverable record goes to the dead letter topic with its key and value."
     ),
     "errors.deadletterqueue.topic.name": (
-        "Topic that receives records which a share group could not process; empty for none. " + NO_DEAD_LETTERS
+        "Topic that receives records which a share group could not process; empty for none."
     ),
-    "share.assignment.interval.ms": (
-        "Minimum time in milliseconds between assignments of a share group. " + NO_SHARE_GROUPS
-    ),
+    "share.assignment.interval.ms": ("Minimum time in milliseconds between assignments of a share group."),
     "share.assignor.offload.enable": (
         "Whether assignments of a share group are computed off the coordinator's thread. " + ONE_LOOP
     ),
     "share.auto.offset.reset": (
-        "Where a share group without offsets starts: `latest`, `earliest`, or `by_duration:` with an ISO 8601 "
-        "duration. " + NO_SHARE_GROUPS
+        "Where a share group without offsets starts: `latest`, `earliest`, or `by_duration:` with an ISO 8601 duration."
     ),
-    "share.delivery.count.limit": (
-        "Maximum number of delivery attempts for a record in a share group. " + NO_SHARE_GROUPS
-    ),
-    "share.heartbeat.interval.ms": (
-        "Interval in milliseconds between heartbeats of a share group's member. " + NO_SHARE_GROUPS
-    ),
+    "share.delivery.count.limit": ("Maximum number of delivery attempts for a record in a share group."),
+    "share.heartbeat.interval.ms": ("Interval in milliseconds between heartbeats of a share group's member."),
     "share.isolation.level": (
         "Whether a share group sees records of open and aborted transactions (`read_uncommitted`) or not "
-        "(`read_committed`). " + NO_SHARE_GROUPS
+        "(`read_committed`)."
     ),
-    "share.partition.max.record.locks": (
-        "Maximum number of in-flight records per partition of a share group. " + NO_SHARE_GROUPS
-    ),
-    "share.record.lock.duration.ms": (
-        "Duration in milliseconds of a consumer's acquisition lock on a record. " + NO_SHARE_GROUPS
-    ),
-    "share.renew.acknowledge.enable": "Whether a consumer may renew an acquisition lock. " + NO_SHARE_GROUPS,
-    "share.session.timeout.ms": (
-        "Milliseconds without a heartbeat after which a member of a share group is removed. " + NO_SHARE_GROUPS
-    ),
+    "share.partition.max.record.locks": ("Maximum number of in-flight records per partition of a share group."),
+    "share.record.lock.duration.ms": ("Duration in milliseconds of a consumer's acquisition lock on a record."),
+    "share.renew.acknowledge.enable": "Whether a consumer may renew an acquisition lock.",
+    "share.session.timeout.ms": ("Milliseconds without a heartbeat after which a member of a share group is removed."),
     "streams.acceptable.recovery.lag": (
         "Maximum lag in records at which a standby task counts as caught up. " + NO_STREAMS_GROUPS
     ),

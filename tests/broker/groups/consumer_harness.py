@@ -52,7 +52,10 @@ class ConsumerBench(Bench):
         self._uuids = 0
         services = GroupServices(self.clock, self.settings, self._new_uuid)
         self.coordinator = GroupCoordinator(
-            runtime=shard_services(self.store, self.timers, self.clock), services=services, metadata=self.metadata
+            runtime=shard_services(self.store, self.timers, self.clock),
+            services=services,
+            share_calls=None,
+            metadata=self.metadata,
         )
         self.coordinator.shards.load_all([5] * 4)
 

@@ -191,7 +191,9 @@ def make_coordinator(
     """A coordinator whose member ids can be told in advance; it has no shards yet."""
     numbers = itertools.count(1)
     services = GroupServices(clock, settings, new_uuid=lambda: f"uuid{next(numbers)}")
-    return GroupCoordinator(runtime=shard_services(store, timers, clock), services=services, metadata=state_of())
+    return GroupCoordinator(
+        runtime=shard_services(store, timers, clock), services=services, share_calls=None, metadata=state_of()
+    )
 
 
 class Bench:

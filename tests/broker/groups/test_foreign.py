@@ -121,7 +121,6 @@ def listed(bench: Bench) -> list[tuple[str, str, str]]:
         ((*STREAMS_EMPTY[:1], *streams_member()), [("streams", "streams", "NotReady")]),
         ((of_unknown_type(record_type=18),), [("streams", "streams", "Unknown")]),
         ((of_unknown_type(record_type=9),), [("share", "share", "Unknown")]),
-        ((of_unknown_type(record_type=15),), [("share", "share", "Empty")]),
         (UNKNOWN, []),
     ],
 )
@@ -132,7 +131,7 @@ def test_it_is_listed_as_what_it_is(
     assert listed(bench_with(*records, has_offset=has_offset)) == expected
 
 
-@KINDS
+@pytest.mark.parametrize("records", [STREAMS, STREAMS_EMPTY, UNKNOWN])
 def test_its_offsets_are_read_and_never_expire(records: Sequence[StateRecord]) -> None:
     bench = bench_with(*records)
     before = len(bench.store.tickets)
@@ -147,7 +146,6 @@ def test_its_offsets_are_read_and_never_expire(records: Sequence[StateRecord]) -
     ("records", "error"),
     [
         (SHARE, NonEmptyGroup),
-        (SHARE_EMPTY, GroupIdNotFound),
         (STREAMS, NonEmptyGroup),
         (STREAMS_EMPTY, GroupIdNotFound),
         (UNKNOWN, GroupIdNotFound),

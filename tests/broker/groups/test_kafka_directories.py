@@ -106,7 +106,7 @@ def test_the_groups_are_those_that_kafka_lists(case: str, coordinator: GroupCoor
 
 
 def test_groups_that_are_not_served_are_not_deleted(case: str, coordinator: GroupCoordinator) -> None:
-    others = [name for name, group in expectation(case)["groups"].items() if group["type"] in ("Share", "Streams")]
+    others = [name for name, group in expectation(case)["groups"].items() if group["type"] == "Streams"]
     answers: list[KafkaError | None] = []
     for name in others:
         before = dict(coordinator.committed_offsets(name))

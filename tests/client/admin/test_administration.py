@@ -181,6 +181,7 @@ OTHERS = {
     ApiKey.DESCRIBE_TOPIC_PARTITIONS,  # Metadata tells the same
     ApiKey.GET_TELEMETRY_SUBSCRIPTIONS,
     ApiKey.PUSH_TELEMETRY,
+    *(key for key in ApiKey if "SHARE_GROUP_STATE" in key.name),  # between brokers
 }
 
 

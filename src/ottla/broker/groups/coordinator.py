@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
@@ -29,13 +30,14 @@ from ottla.broker.groups.consumer.describe import DescribedConsumerGroup, descri
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatReply, check_heartbeat
 from ottla.broker.groups.consumer.service import ConsumerProtocol
-from ottla.broker.groups.foreign import ForeignGroup
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offset_commits import OffsetCommits
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard
+from ottla.broker.groups.share.offsets import CreateCalls
+from ottla.broker.groups.share.service import ShareProtocol
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.shards import ShardLog, ShardServices, ShardSet
@@ -46,6 +48,7 @@ from ottla.errors import (
     InvalidGroupId,
     InvalidSessionTimeout,
     KafkaError,
+    UnknownServerError,
     UnsupportedVersion,
 )
 from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
@@ -58,6 +61,7 @@ class _Protocols:
     shard: GroupShard
     classic: ClassicProtocol
     consumer: ConsumerProtocol
+    share: ShareProtocol
     offset_commits: OffsetCommits
     classic_members: ClassicMembers
     """Consumer group members that use the classic protocol."""
@@ -78,11 +82,14 @@ class GroupCoordinator:
         runtime: ShardServices,
         services: GroupServices,
         metadata: MetadataView,
+        share_calls: CreateCalls,
         is_read_only: bool = False,
     ) -> None:
         """With `is_read_only`, groups work as usual but offsets are never committed, deleted or expired."""
         self._is_read_only = is_read_only
         self._services = services
+        self._share_calls = share_calls
+        self._time_slices = runtime.time_slices
         self._settings = GroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
         self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_takeover)
@@ -93,13 +100,17 @@ class GroupCoordinator:
         shard = GroupShard(log, make_simple_group=ClassicGroup)
         classic = ClassicProtocol(shard, self._services)
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
+        share = ShareProtocol(shard, self._services, self._settings, self._topics, self._share_calls)
         offset_commits = OffsetCommits(shard, self._services)
         if not self._is_read_only:
             shard.on_loaded(offset_commits.schedule_expiry)
-        return _Protocols(shard, classic, consumer, offset_commits, ClassicMembers(shard, self._services, consumer))
+        return _Protocols(
+            shard, classic, consumer, share, offset_commits, ClassicMembers(shard, self._services, consumer)
+        )
 
     def _on_takeover(self, protocols: _Protocols) -> Steps[None]:
-        return protocols.offset_commits.forget_missing_topics(self._topics)
+        yield from protocols.share.forget_deleted_topics()
+        yield from protocols.offset_commits.forget_missing_topics(self._topics)
 
     def find(self, group_id: str) -> Group | None:
         """Return a group of any type, or None. Raises `NotCoordinator`."""
@@ -130,7 +141,7 @@ class GroupCoordinator:
         except KafkaError as error:
             reply(JoinOutcome(member_id="", error=error))
             return
-        if isinstance(protocols.shard.groups.get(request.group_id), ForeignGroup):
+        if not isinstance(protocols.shard.groups.get(request.group_id), ClassicGroup | ConsumerGroup | None):
             reply(JoinOutcome(member_id="", error=InconsistentGroupProtocol()))
             return
         if group is None:
@@ -224,6 +235,11 @@ class GroupCoordinator:
     def _check_consumer_groups_are_served(self) -> None:
         if not self._settings.are_consumer_groups_served:
             raise UnsupportedVersion("the consumer group protocol is disabled; use group.protocol=classic")
+
+    def share(self, group_id: str) -> ShareProtocol:
+        """Return what serves a share group. Raises `UnsupportedVersion`, `InvalidGroupId`, or as `ShardSet.get`."""
+        self._settings.check_share_groups_are_served()
+        return self._protocols_for_member(group_id).share
 
     def on_topics_changed(self, *, are_new: bool) -> None:
         """Note that topics were created (`are_new`), deleted or given more partitions."""
@@ -322,7 +338,11 @@ class GroupCoordinator:
         try:
             if self._is_read_only:
                 raise refuse_change()
-            self.shards.for_key(group_id).offset_commits.delete_group(self._get(group_id), reply)
+            protocols, group = self.shards.for_key(group_id), self._get(group_id)
+            if group.group_type is GroupType.SHARE:
+                self._time_slices.run(protocols.share.delete_group(group_id), reply, partial(_fail, reply))
+            else:
+                protocols.offset_commits.delete_group(group, reply)
         except KafkaError as error:
             reply(error)
 
@@ -331,3 +351,10 @@ class GroupCoordinator:
         names = list(topics)
         for protocols in self.shards.loaded():
             protocols.offset_commits.forget_topics(names)
+            protocols.shard.log.spawn(protocols.share.forget_deleted_topics())
+
+
+def _fail(reply: Callable[[KafkaError], None], error: Exception) -> None:
+    reply(error if isinstance(error, KafkaError) else UnknownServerError())
+    if not isinstance(error, KafkaError):
+        raise error

@@ -26,8 +26,8 @@ SHARE_TYPES: Final = range(9, 16)
 """Record types of share groups; 9 was written by early releases only."""
 STREAMS_TYPES: Final = range(17, 24)
 """Record types of streams groups; 18 was written by early releases only."""
-SERVED_TYPES: Final = frozenset({0, *range(1, 9), 16})
-"""Record types of offsets, classic groups and consumer groups."""
+SERVED_TYPES: Final = frozenset({*range(9), *range(10, 17)})
+"""Record types of offsets, and of classic, consumer and share groups."""
 
 TYPE_BYTES: Final = 2
 GROUP_AT: Final = 4

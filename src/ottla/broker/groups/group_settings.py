@@ -10,7 +10,9 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.config.current_config import CurrentConfig
 from ottla.config.group_settings import within_bounds
 from ottla.config.resource_type import ResourceType
+from ottla.errors import UnsupportedVersion
 
+SHARE_VERSION: Final = "share.version"
 GROUP_VERSION: Final = "group.version"
 """Level 1 of this feature enables the consumer protocol."""
 
@@ -35,6 +37,10 @@ class GroupSettings:
         """Whether both the feature level and the settings enable the consumer protocol."""
         protocols = self._broker.values.items("group.coordinator.rebalance.protocols")
         return self._view.features.get(GROUP_VERSION, 0) > 0 and "consumer" in (name.lower() for name in protocols)
+
+    def check_share_groups_are_served(self) -> None:
+        if not self._view.features.get(SHARE_VERSION):
+            raise UnsupportedVersion(f"share groups are disabled; upgrade the {SHARE_VERSION} feature")
 
     @property
     def assignors(self) -> Sequence[str]:

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.group import Group, MemberClaim
+from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offsets import (
     NO_EXPIRY,
@@ -194,7 +194,8 @@ class OffsetCommits:
             and rule.is_over(committed, start_ms)
         ]
         records = [offset_tombstone(group_id, partition) for partition in expired]
-        if group.is_empty and len(expired) == len(offsets.partitions_of(group_id)):
+        may_expire = group.is_empty and group.group_type is not GroupType.SHARE
+        if may_expire and len(expired) == len(offsets.partitions_of(group_id)):
             records += group.tombstones()
         return records
 

@@ -67,7 +67,7 @@ class ShareManager:
         self.purgatory: Purgatory[SharePartition] = Purgatory(broker.timers)
         self.session_count = 0
         self.broker = broker
-        self._settings = GroupSettings(broker.image, broker.metadata.settings)
+        self.settings = GroupSettings(broker.image, broker.metadata.settings)
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, set[ShareSession]] = {}
         self._by_partition: dict[Partition, set[SharePartition]] = {}
@@ -76,7 +76,7 @@ class ShareManager:
 
     def open_session(self, group_id: str, member_id: str, connection: object) -> ShareSession:
         """Replace the member's session, keeping its locks. Raises `ShareSessionLimitReached`."""
-        group = self._groups.get(group_id) or _Group(group_id, GroupRules(group_id, self.broker.image, self._settings))
+        group = self._groups.get(group_id) or _Group(group_id, GroupRules(group_id, self.broker.image, self.settings))
         if member_id in group.sessions:
             self._remove(group.sessions[member_id])
         if self.session_count >= self.broker.config.integer("group.share.max.share.sessions"):

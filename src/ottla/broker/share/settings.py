@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import SHARE_VERSION, GroupSettings
 from ottla.broker.metadata.image import MetadataView
 from ottla.config.group_settings import DEAD_LETTER_TOPIC, GROUP_SETTINGS
 from ottla.config.resource_type import ResourceType
-from ottla.errors import UnsupportedVersion
 from ottla.model import IsolationLevel
 
-FEATURE: Final = "share.version"
 DEAD_LETTER_LEVEL: Final = 2
 
 
@@ -27,11 +25,6 @@ class Rules(NamedTuple):
     copies_dead_letters: bool
 
 
-def check_enabled(view: MetadataView) -> None:
-    if not view.features.get(FEATURE):
-        raise UnsupportedVersion(f"share groups are disabled; upgrade the {FEATURE} feature")
-
-
 class GroupRules:
     """One group's rules, parsed again when its settings change. The broker's defaults for them are static."""
 
@@ -43,7 +36,10 @@ class GroupRules:
         self._rules: Rules
 
     def current(self) -> Rules:
-        configs, level = self._view.configs(ResourceType.GROUP, self._group_id), self._view.features.get(FEATURE, 0)
+        configs, level = (
+            self._view.configs(ResourceType.GROUP, self._group_id),
+            self._view.features.get(SHARE_VERSION, 0),
+        )
         if (configs, level) != self._source:
             self._source, self._rules = (dict(configs), level), self._parse(configs, level)
         return self._rules

@@ -53,7 +53,10 @@ def coordinator(listed: Mapping[str, Any], store: LocalStateStore) -> GroupCoord
     settings = CurrentConfig(BrokerConfig.from_properties({}))
     services = GroupServices(ManualClock(), settings, new_uuid=lambda: "")
     made = GroupCoordinator(
-        runtime=shard_services(store, Timers(), ManualClock()), services=services, metadata=state_of(*topics, served)
+        runtime=shard_services(store, Timers(), ManualClock()),
+        services=services,
+        share_calls=None,
+        metadata=state_of(*topics, served),
     )
     made.shards.load_all([0] * len(listed["topics"][OFFSETS_TOPIC]["partitions"]))
     return made

@@ -161,14 +161,13 @@ def test_a_producer_id_is_refused_as_by_kafka(bench: Bench, request_: InitProduc
 @pytest.mark.parametrize(
     ("key_type", "key", "version", "code"),
     [
-        (2, "g:AAAAAAAAAAAAAAAAAAAABQ:0", 6, NOT_AVAILABLE),
         (2, "g:AAAAAAAAAAAAAAAAAAAABQ:0", 5, INVALID_REQUEST),
         (2, "g:no-id:0", 6, INVALID_REQUEST),
         (2, "g:AAAAAAAAAAAAAAAAAAAABQ:x", 6, INVALID_REQUEST),
         (9, "g", 6, INVALID_REQUEST),
     ],
 )
-def test_nobody_coordinates_share_groups_yet(bench: Bench, key_type: int, key: str, version: int, code: int) -> None:
+def test_invalid_coordinator_keys_are_refused(bench: Bench, key_type: int, key: str, version: int, code: int) -> None:
     request = FindCoordinatorRequest(key_type=key_type, coordinator_keys=[key])
     (row,) = bench.ask(find_coordinator, request, version).coordinators
     assert (row.key, row.error_code, row.node_id, row.host, row.port) == (key, code, -1, "", -1)

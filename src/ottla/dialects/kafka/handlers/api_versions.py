@@ -27,7 +27,14 @@ ZERO_LEVELS_FROM_VERSION: Final = 4
 """Older clients reject a minimum level of 0, so such features are omitted for them."""
 
 ANNOUNCED_FEATURES: Final = frozenset(
-    {"metadata.version", "kraft.version", "eligible.leader.replicas.version", "group.version", "transaction.version"}
+    {
+        "metadata.version",
+        "kraft.version",
+        "eligible.leader.replicas.version",
+        "group.version",
+        "share.version",
+        "transaction.version",
+    }
 )
 """Features that are implemented, or that need no protocol of their own."""
 

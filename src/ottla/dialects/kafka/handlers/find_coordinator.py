@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource
+from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.durable import when_durable
@@ -33,7 +34,7 @@ GROUP: Final = 0
 TRANSACTION: Final = 1
 SHARE: Final = 2
 
-TOPICS: Final = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTION_TOPIC}
+TOPICS: Final = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTION_TOPIC, SHARE: SHARE_GROUP_STATE_TOPIC}
 
 NO_NODE: Final = BrokerEndpoint(-1, "", -1, None)
 
@@ -115,9 +116,8 @@ def _coordinator(key_type: int, key: str, context: RequestContext) -> BrokerEndp
 
 
 def _is_share_key(key: str) -> bool:
-    group, _, rest = key.partition(":")
-    topic_id, _, partition = rest.partition(":")
     try:
+        group, topic_id, partition = key.rsplit(":", 2)
         parse_uuid(topic_id)
         return bool(group) and int(partition) >= 0
     except ValueError:

@@ -17,7 +17,6 @@ from ottla.broker.security import quotas
 from ottla.broker.share.acquisition import Demand
 from ottla.broker.share.fetch import Results, ShareFetch
 from ottla.broker.share.manager import CLOSE_EPOCH, OPEN_EPOCH, PartitionId, ShareSession
-from ottla.broker.share.settings import check_enabled
 from ottla.broker.share.share_partition import Delivery
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Acknowledgement
@@ -92,11 +91,17 @@ def acknowledge(request: ShareAcknowledgeRequest, context: RequestContext) -> St
 
 
 def _member(request: Request, context: RequestContext) -> tuple[str, str]:
-    check_enabled(context.broker.image)
+    context.broker.shares.settings.check_share_groups_are_served()
     context.broker.check_writable()
-    if not request.group_id or not request.member_id or len(request.member_id) > MAX_MEMBER_ID_LENGTH:
+    if not request.group_id:
         raise InvalidRequest
-    return request.group_id, request.member_id
+    return request.group_id, check_member_id(request.member_id)
+
+
+def check_member_id(member_id: str | None) -> str:
+    if not member_id or len(member_id) > MAX_MEMBER_ID_LENGTH:
+        raise InvalidRequest
+    return member_id
 
 
 def _fetch_session(request: ShareFetchRequest, context: RequestContext) -> ShareSession:

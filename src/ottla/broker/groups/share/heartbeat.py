@@ -1,0 +1,97 @@
+"""The decision for a share group heartbeat. A member takes its target assignment at once."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import NamedTuple
+
+from ottla.broker.groups.assignors import NO_PARTITIONS, AssignableMember
+from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.modern.draft import Draft, is_assignment_due, maybe_raise_epoch, set_targets
+from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH
+from ottla.broker.groups.share.assignor import assign
+from ottla.broker.groups.share.group import ShareGroup, ShareMember, partitions_of
+from ottla.errors import FencedMemberEpoch, InvalidRequest
+
+
+class ShareHeartbeat(NamedTuple):
+    """None means unchanged."""
+
+    group_id: str
+    member_id: str
+    member_epoch: int
+    rack_id: str | None
+    subscribed_topics: Collection[str] | None
+    client_id: str
+    client_host: str
+
+    def check(self) -> None:
+        """Validate it without its group. Raises `InvalidRequest`."""
+        if any(text is not None and not text.strip() for text in (self.group_id, self.member_id, self.rack_id)):
+            raise InvalidRequest("the group id, member id and rack id must not be empty")
+        if self.member_epoch < LEAVE_EPOCH:
+            raise InvalidRequest(f"invalid member epoch {self.member_epoch}")
+        if self.member_epoch == JOIN_EPOCH and not self.subscribed_topics:
+            raise InvalidRequest("a joining member must subscribe to topics")
+
+
+def find_member(group: ShareGroup, beat: ShareHeartbeat) -> ShareMember:
+    """Raises `UnknownMemberId` or `FencedMemberEpoch`. The previous epoch is accepted, as a response may be lost."""
+    if beat.member_epoch == JOIN_EPOCH:
+        return group.members.get(beat.member_id) or group.new_member(beat.member_id)
+    member = group.get_member(beat.member_id)
+    if beat.member_epoch not in (member.member_epoch, member.previous_member_epoch):
+        raise FencedMemberEpoch(f"member {beat.member_id} is in epoch {member.member_epoch}, not {beat.member_epoch}")
+    return member
+
+
+def decide_heartbeat(
+    draft: Draft[ShareGroup],
+    before: ShareMember,
+    beat: ShareHeartbeat,
+    topics: GroupTopics,
+    *,
+    interval_ms: int,
+    now_ms: int,
+) -> ShareMember:
+    """Return the member as it is after the heartbeat."""
+    names = before.subscribed_topics if beat.subscribed_topics is None else frozenset(beat.subscribed_topics)
+    member = replace(
+        before,
+        rack_id=beat.rack_id or before.rack_id,
+        client_id=beat.client_id,
+        client_host=beat.client_host,
+        subscribed_topics=names,
+    )
+    if member != before:
+        draft.apply(member.subscription_record(beat.group_id))
+    has_new_topics = names != before.subscribed_topics
+    maybe_raise_epoch(draft, topics, is_due=has_new_topics or _has_unassigned_partitions(draft.group, topics))
+    if is_assignment_due(draft.group, interval_ms, now_ms):
+        members = {key: _assignable(draft.group, one, topics) for key, one in sorted(draft.group.members.items())}
+        set_targets(draft, assign(members, draft.group.partitions.initialized), now_ms)
+    epoch = draft.group.assignment_epoch
+    if member.member_epoch != epoch:
+        member = replace(member, member_epoch=epoch, previous_member_epoch=member.member_epoch)
+    elif not has_new_topics:
+        return member
+    _, subscribed, target = _assignable(draft.group, member, topics)
+    member = replace(member, assigned=frozenset(one for one in target if one.topic_id in subscribed))
+    draft.apply(member.assignment_record(beat.group_id))
+    return member
+
+
+def _has_unassigned_partitions(group: ShareGroup, topics: GroupTopics) -> bool:
+    """Return whether partitions were initialized after the target assignment was computed."""
+    if group.group_epoch == group.complete_epoch or group.assignment_epoch < group.group_epoch:
+        return False
+    unassigned = partitions_of(group.subscribed_topics(), topics).difference(*group.targets.values())
+    if not unassigned:
+        group.complete_epoch = group.group_epoch
+    return not unassigned.isdisjoint(group.partitions.initialized)
+
+
+def _assignable(group: ShareGroup, member: ShareMember, topics: GroupTopics) -> AssignableMember:
+    subscribed = {topic.topic_id for topic in topics.find(member.subscribed_topics)}
+    return AssignableMember(None, subscribed, group.targets.get(member.member_id, NO_PARTITIONS))

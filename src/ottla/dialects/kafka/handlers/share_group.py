@@ -1,0 +1,97 @@
+"""ShareGroupHeartbeat and ShareGroupDescribe v1: the members of a share group (KIP-932)."""
+
+from __future__ import annotations
+
+from ottla.acls import Operation, Resource
+from ottla.broker.groups.consumer.member import by_topic
+from ottla.broker.groups.share import assignor
+from ottla.broker.groups.share.group import ShareMember
+from ottla.broker.groups.share.heartbeat import ShareHeartbeat
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.authorized_operations import authorized_operations
+from ottla.dialects.kafka.handlers.group_rows import client_host
+from ottla.dialects.kafka.handlers.share_delivery import check_member_id
+from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
+from ottla.errors import GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
+from ottla.protocol.messages import share_group_describe as described
+from ottla.protocol.messages.share_group_heartbeat import (
+    Assignment,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+    TopicPartitions,
+)
+
+
+def heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> Steps[Settled]:
+    beat = ShareHeartbeat(
+        request.group_id,
+        request.member_id,
+        request.member_epoch,
+        request.rack_id,
+        request.subscribed_topic_names,
+        context.client_id or "",
+        client_host(context),
+    )
+    try:
+        context.broker.check_writable()
+        check_member_id(beat.member_id)
+        if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, name) for name in beat.subscribed_topics or ()):
+            raise TopicAuthorizationFailed
+        beat.check()
+        outcome = yield from context.broker.groups.share(beat.group_id).heartbeat(beat)
+    except KafkaError as error:
+        return ShareGroupHeartbeatResponse(error_code=error.code, error_message=error.message)
+    rows = [TopicPartitions(topic_id=one, partitions=rest) for one, rest in by_topic(outcome.assigned or ()).items()]
+    return ShareGroupHeartbeatResponse(
+        member_id=outcome.member_id,
+        member_epoch=outcome.member_epoch,
+        heartbeat_interval_ms=outcome.heartbeat_interval_ms,
+        assignment=None if outcome.assigned is None else Assignment(topic_partitions=rows),
+    )
+
+
+def describe(request: described.ShareGroupDescribeRequest, context: RequestContext) -> Steps[Settled]:
+    def row(group_id: str) -> described.DescribedGroup:
+        try:
+            group = _group(group_id, context)
+        except KafkaError as error:
+            message = error.message if group_id else None
+            return described.DescribedGroup(group_id=group_id, error_code=error.code, error_message=message)
+        if request.include_authorized_operations:
+            group.authorized_operations = authorized_operations(context, Resource.GROUP, group_id)
+        return group
+
+    return described.ShareGroupDescribeResponse(groups=(yield from map_in_steps(request.group_ids, row)))
+
+
+def _group(group_id: str, context: RequestContext) -> described.DescribedGroup:
+    if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
+        raise GroupAuthorizationFailed
+    group = context.broker.groups.share(group_id).get(group_id)
+    return described.DescribedGroup(
+        group_id=group_id,
+        group_state=group.state_name,
+        group_epoch=group.group_epoch,
+        assignment_epoch=group.assignment_epoch,
+        assignor_name=assignor.NAME,
+        members=[_member(member, context) for _, member in sorted(group.members.items())],
+    )
+
+
+def _member(member: ShareMember, context: RequestContext) -> described.Member:
+    topics = [
+        described.TopicPartitions(topic_id=topic_id, topic_name=name, partitions=numbers)
+        for topic_id, numbers in by_topic(member.assigned).items()
+        if (name := context.broker.topic_name(topic_id))
+    ]
+    if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.topic_name) for topic in topics):
+        raise TopicAuthorizationFailed("DESCRIBE permission on all of the group's topics is required.")
+    return described.Member(
+        member_id=member.member_id,
+        rack_id=member.rack_id,
+        member_epoch=member.member_epoch,
+        client_id=member.client_id,
+        client_host=member.client_host,
+        subscribed_topic_names=sorted(member.subscribed_topics),
+        assignment=described.Assignment(topic_partitions=topics),
+    )
