@@ -37,6 +37,7 @@ __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 if TYPE_CHECKING:
     from ottla.cluster.control.plane import ControlPlane
     from ottla.dialects.secure import SecureListeners
+    from ottla.metrics.broker import BrokerMetrics
 
 DRAIN_SECONDS: Final = 2.0
 
@@ -53,11 +54,15 @@ class Server:
         clock: Clock | None = None,
         filesystem: FileSystem | None = None,
         is_read_only: bool = False,
+        with_metrics: bool = False,
     ) -> None:
         """With `is_read_only` the log directories are served without being modified."""
         self.config = config
         self.clock: Clock = clock if clock is not None else SystemClock()
         self._is_read_only = is_read_only
+        self._with_metrics = with_metrics
+        self.metrics: BrokerMetrics | None = None
+        """Set by `start` if `with_metrics` was given."""
         self.admission = Admission()
         """Where interceptors of Kafka requests attach."""
         self.listeners: list[Listener] = []
@@ -140,6 +145,10 @@ class Server:
         if not self._is_read_only:
             await self._prepare_credentials(self._broker)
         self._engine.start_background_tasks()
+        if self._with_metrics:
+            from ottla.metrics.broker import BrokerMetrics
+
+            self.metrics = BrokerMetrics(self, self._engine)
 
     async def _prepare_credentials(self, broker: Broker) -> None:
         if users := self.config.text("ottla.scram.initial.users"):
@@ -235,6 +244,8 @@ class Server:
         for listener in listeners:
             listener.stop_accepting()
         await asyncio.gather(*(listener.drain(drain_seconds) for listener in listeners))
+        if self.metrics is not None:
+            await self.metrics.close()
         if self._broker is not None:
             self._broker.close_coordinators()
         await self._engine.close()

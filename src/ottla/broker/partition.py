@@ -134,12 +134,15 @@ class Partition:
     __slots__ = (
         "_log",
         "config",
+        "fetched_bytes",
         "is_epoch_written",
         "is_led",
         "leader_epoch",
         "leader_id",
         "lease",
         "load_error",
+        "produced_bytes",
+        "produced_records",
         "rules",
         "topic_id",
         "topic_partition",
@@ -158,6 +161,9 @@ class Partition:
         """Where clients are redirected while the partition is not led."""
         self.lease: Lease | None = None
         self.load_error: KafkaError | None = None
+        self.produced_records = 0
+        self.produced_bytes = 0
+        self.fetched_bytes = 0
         self._log = log
         self.config = config
         self.rules = ProduceRules.from_config(config)
@@ -200,13 +206,16 @@ class Partition:
         batch = validate_produced(
             records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
         )
-        return self._log.begin_append(
+        ticket = self._log.begin_append(
             self.topic_partition,
             batch.buffer,
             self.leader_epoch,
             origin,
             int(batch.log_append_time_ms),
         )
+        if not ticket.is_duplicate:
+            self._count(batch)
+        return ticket
 
     def append_together(
         self, batches: Sequence[memoryview], now_ms: int, *, inflate_limit: int | None = None
@@ -222,7 +231,14 @@ class Partition:
                 valid.append(validate_produced(records, self.rules, now_ms, inflate_limit=inflate_limit))
             except KafkaError:
                 break
-        return self._log.begin_appends(self.topic_partition, valid, self.leader_epoch)
+        tickets = self._log.begin_appends(self.topic_partition, valid, self.leader_epoch)
+        for index in range(len(tickets)):
+            self._count(valid[index])
+        return tickets
+
+    def _count(self, batch: ValidatedBatch) -> None:
+        self.produced_records += int(batch.count)
+        self.produced_bytes += len(batch.buffer)
 
     def append_marker(self, marker: TxnMarker) -> Ticket:
         """Append a commit or abort marker. Raises as `RecordLog.append_marker`."""
@@ -230,6 +246,9 @@ class Partition:
 
     def find_producer(self, producer_id: int) -> ActiveProducer | None:
         return self._log.find_producer(self.topic_partition, producer_id)
+
+    def size_bytes(self) -> int:
+        return self._log.size_bytes(self.topic_partition)
 
     def offsets(self) -> LogOffsets:
         return self._log.offsets(self.topic_partition)

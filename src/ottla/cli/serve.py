@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, Final, NoReturn
 
 from ottla.cli.common.escaping import escape
-from ottla.cli.common.log_format import LogLines
+from ottla.cli.common.log_format import JsonLogLines, LogLines
 from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
@@ -59,6 +59,8 @@ def main(arguments: Sequence[str]) -> int:
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     try:
         options = serve_parser().parse_args(arguments)
+        if options.log_format == "json":
+            handler.setFormatter(JsonLogLines())
         if IS_WINDOWS:
             return _fail(WINDOWS_MESSAGE, EXIT_FAILED)
         config = read_config(options)
@@ -100,6 +102,7 @@ def serve_parser() -> argparse.ArgumentParser:
         "--container", metavar="DIR", help="follow the conventions of the apache/kafka image; data is in DIR by default"
     )
     parser.add_argument("--health-socket", metavar="PATH", help="report readiness here, for `ottla ready --socket`")
+    parser.add_argument("--log-format", choices=("text", "json"), default="text", help="format of the log on stderr")
     return parser
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, TypeAlias
 
@@ -46,6 +46,8 @@ class Database:
         match = re.fullmatch(_URL, url)
         if match is None:
             raise ClusterError(_INVALID_URL)
+        self.on_commit: Callable[[float], None] = lambda seconds: None
+        """Receives the duration of each fenced commit."""
         self.name = f"postgresql://{match['address']}"
         """The URL without credentials and parameters."""
         self._url = url

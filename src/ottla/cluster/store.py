@@ -6,10 +6,11 @@ import asyncio
 import os
 import re
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
+from time import perf_counter
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
@@ -51,6 +52,7 @@ class ObjectStore:
 
     def __init__(self, url: str) -> None:
         """Parse `s3://BUCKET/PREFIX[?endpoint=URL&region=NAME]` or `file:///PATH`. Raises `ClusterError`."""
+        self.on_upload: Callable[[float], None] = lambda seconds: None
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self._folder: Path | None = None
@@ -72,10 +74,12 @@ class ObjectStore:
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
+        started_at = perf_counter()
         with self._request("put", key):
             is_stream = not isinstance(data, bytes)
             await self._store.put_async(key, data, use_multipart=is_stream, chunk_size=PART_BYTES, max_concurrency=2)
             await self._sync(key)
+        self.on_upload(perf_counter() - started_at)
 
     async def put_if_absent(self, key: str, data: bytes) -> None:
         """Store an object unless its key exists."""

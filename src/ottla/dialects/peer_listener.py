@@ -42,6 +42,7 @@ PEER_APIS: Final = frozenset(
         ApiKey.ADD_PARTITIONS_TO_TXN,
         ApiKey.WRITE_TXN_MARKERS,
         ApiKey.LIST_OFFSETS,
+        ApiKey.FETCH,
         ApiKey.PRODUCE,
         ApiKey.INITIALIZE_SHARE_GROUP_STATE,
         ApiKey.READ_SHARE_GROUP_STATE,

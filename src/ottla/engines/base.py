@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
@@ -12,6 +12,9 @@ from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.cluster.control.plane import ControlPlane
+
+StorageOperation = Literal["flush", "commit", "upload"]
+ObserverFactory = Callable[[StorageOperation], Callable[[float], None]]
 
 
 class StartError(Exception):
@@ -47,6 +50,9 @@ class Engine(Protocol):
 
     def start_background_tasks(self) -> None:
         """Start retention, compaction and checkpoints. Called once the broker has loaded its topics."""
+
+    def observe_durations(self, observer_for: ObserverFactory) -> None:
+        """Report the duration in seconds of each of this engine's storage operations to its observer."""
 
     def jafka_logs(self) -> ByteLogs:
         """Return the logs that Jafka listeners serve. Raises `StartError` if the engine does not support them."""

@@ -16,7 +16,7 @@ from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
-from ottla.engines.base import EngineParts, StartError
+from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.records.compression import Codec
 
 if TYPE_CHECKING:
@@ -80,6 +80,10 @@ class ClusterEngine:
     def start_background_tasks(self) -> None:
         self.control.metadata.settings.watch(self.log.apply_settings)
         self.log.start_maintenance()
+
+    def observe_durations(self, observer_for: ObserverFactory) -> None:
+        self.services.database.on_commit = observer_for("commit")
+        self.services.store.on_upload = observer_for("upload")
 
     def jafka_logs(self) -> ByteLogs:
         raise StartError("a cluster cannot serve Jafka's protocol")

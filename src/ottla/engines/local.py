@@ -24,7 +24,7 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import Offload, StateRecord
-from ottla.engines.base import EngineParts, StartError
+from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.errors import KafkaError
 from ottla.model import TopicId, TopicPartition, format_uuid
@@ -126,6 +126,9 @@ class LocalEngine:
     def start_background_tasks(self) -> None:
         if not self._is_read_only:
             self._log.start_maintenance(self._timers, self._metadata.settings.values)
+
+    def observe_durations(self, observer_for: ObserverFactory) -> None:
+        self._log.observe_flushes(observer_for("flush"))
 
     def jafka_logs(self) -> ByteLogs:
         return self._log.formats.jafka

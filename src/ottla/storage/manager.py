@@ -308,6 +308,10 @@ class LogManager:
         """Return a log, opening it if necessary. Raises `UnknownTopicOrPartition`, `KafkaStorageError`."""
         return self.loader.log(partition)
 
+    def observe_flushes(self, observer: Callable[[float], None]) -> None:
+        """Report the duration of each flush, in seconds."""
+        self._flusher.observer = observer
+
     # ---- records
 
     def begin_append(

@@ -95,6 +95,10 @@ class TransactionShard:
     def close(self) -> None:
         self.transactions.clear()
 
+    def open_transactions(self) -> list[Transaction]:
+        """Return the transactions that are ongoing or prepared."""
+        return [self.transactions[name] for name in self._ongoing.union(self._completing) if name in self.transactions]
+
     def apply(self, transactional_id: str, transition: Transition) -> Steps[Transaction]:
         """Run a transition and return the new state once it is durable. Raises its error, or `NotCoordinator`."""
         yield from self.wait_for_completion(transactional_id)

@@ -1,4 +1,4 @@
-"""The log line format.
+"""The log formats: text, and JSON with the same fields.
 
     2026-01-31 12:00:00,000 INFO ottla.dialects.kafka.session: connection ended: reset by peer peer="::1, port 5"
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import logging
 import re
+import time
 from typing import Any, Final
 
 from ottla.cli.common.escaping import escape, escape_json
@@ -28,12 +29,31 @@ class LogLines(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Return the line, before any traceback."""
-        fields = (f"{name}={_quote(value)}" for name, value in vars(record).items() if name not in _STANDARD_ATTRIBUTES)
+        fields = (f"{name}={_quote(value)}" for name, value in _extra_fields(record).items())
         return " ".join((escape(super().formatMessage(record)), *fields))
 
     def formatException(self, ei: Any) -> str:
         """Return the traceback indented, so that no line of an exception's message looks like a log line."""
         return "\n  ".join(map(escape, super().formatException(ei).split("\n")))
+
+
+class JsonLogLines(logging.Formatter):
+    """Formats a log record as one line of JSON."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        fields: dict[str, object] = {
+            "time": time.strftime(f"%Y-%m-%dT%H:%M:%S.{int(record.msecs):03}Z", time.gmtime(record.created)),
+            "level": record.levelname,
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
+        if record.exc_info:
+            fields["exception"] = self.formatException(record.exc_info)
+        return json.dumps(fields | _extra_fields(record) | fields, default=str)
+
+
+def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
+    return {name: value for name, value in vars(record).items() if name not in _STANDARD_ATTRIBUTES}
 
 
 def _quote(value: object) -> str:

@@ -275,6 +275,8 @@ class SaslAuthenticator:
 
     def _report(self, reason: str) -> None:
         self._dialect.failures += 1
+        if self._context.stats is not None:
+            self._context.stats.fail(ApiKey.SASL_AUTHENTICATE, SaslAuthenticationFailed(reason))
         peer = self._context.peer
         _log.info("SASL authentication failed: %s", reason, extra={"listener": peer.listener_name, "peer": peer.host})
 

@@ -16,6 +16,7 @@ from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.authorizer import Authorizer
+from ottla.dialects.kafka.request_stats import ConnectionStats
 from ottla.dialects.session import Part, Peer
 from ottla.protocol.codec import Message
 
@@ -65,6 +66,8 @@ class RequestContext:
         self.quota: ConnectionQuota | None = None
         """None until the cluster has a client quota."""
         self.is_disconnected = False
+        self.stats: ConnectionStats | None = None
+        """None unless metrics are enabled."""
         self.api_key = -1
         self.api_version = api_version
         self.client_id: str | None = None

@@ -49,11 +49,14 @@ class FlushWork:
         "_side_files",
         "end_offset",
         "lacks_replacement",
+        "started_at",
     )
 
     def __init__(self, filesystem: FileSystem, end_offset: int, files: Sequence[SegmentFile]) -> None:
         """Lease the files. Raises `OSError`; then none is leased."""
         self.end_offset = end_offset
+        self.started_at = 0.0
+        """Set only while flushes are observed."""
         self.lacks_replacement = False
         """True if a full disk prevented replacing a small file, which a later flush must retry."""
         self._filesystem = filesystem
@@ -181,6 +184,7 @@ class Flusher:
         "_queue",
         "_waiting",
         "_when_idle",
+        "observer",
         "running",
     )
 
@@ -204,6 +208,7 @@ class Flusher:
         self._lacks_descriptors = False
         """Suppresses repeated warnings until a flush succeeds."""
         self._when_idle: list[Callable[[], None]] = []
+        self.observer: Callable[[float], None] | None = None
         self.running = 0
         """The number of flushes that are scheduled or running."""
 
@@ -266,6 +271,8 @@ class Flusher:
                 self._set_idle(log)
             return None
         log.flush_state = RUNNING
+        if self.observer is not None:
+            work.started_at = time.perf_counter()
         return work
 
     def _run(self, log: Flushable, work: FlushWork) -> None:
@@ -277,6 +284,8 @@ class Flusher:
             return
         self._lacks_descriptors = self._lacks_descriptors and error is not None
         self._begun -= 1
+        if self.observer is not None and work.started_at:
+            self.observer(time.perf_counter() - work.started_at)
         try:
             log.end_flush(work, error)
         finally:  # callbacks may append or raise; flushing must continue

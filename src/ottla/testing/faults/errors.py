@@ -13,6 +13,7 @@ from ottla.broker.partition import unknown_read
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
+from ottla.dialects.kafka.response_errors import partition_of, topic_of
 from ottla.errors import (
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,
@@ -32,8 +33,6 @@ from ottla.testing.faults.targets import (
     Selector,
     arrays,
     partition_array,
-    partition_of,
-    topic_of,
 )
 
 Patch = Callable[[Any], None]

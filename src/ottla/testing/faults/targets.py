@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
-from ottla.config.resource_type import ResourceType
-from ottla.model import ZERO_TOPIC_ID
+from ottla.dialects.kafka.response_errors import partition_of, topic_of
 from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.schema import Message, Struct, StructType
@@ -58,24 +57,6 @@ def arrays(item: object) -> Iterator[tuple[str, list[object]]]:
 def partition_array(topic: object) -> tuple[str, list[object]]:
     """Return the name and value of a topic element's partition array; both empty if it has none."""
     return next(((name, items) for name, items in arrays(topic) if name in PARTITION_ARRAYS), ("", []))
-
-
-def topic_of(item: object, broker: Broker) -> str | None:
-    """Return the topic that an array element names, if any."""
-    if isinstance(item, str):
-        return item
-    if getattr(item, "resource_type", ResourceType.TOPIC) != ResourceType.TOPIC:
-        return None
-    for field in ("name", "topic", "topic_name", "resource_name"):
-        if name := getattr(item, field, None):
-            return str(name)
-    return broker.topic_name(getattr(item, "topic_id", ZERO_TOPIC_ID))
-
-
-def partition_of(item: object) -> int | None:
-    """Return the partition number of an array element, if it has one."""
-    candidates = (item, *(getattr(item, field, None) for field in ("index", "partition", "partition_index")))
-    return next((number for number in candidates if isinstance(number, int)), None)
 
 
 def request_targets(request: Message, broker: Broker) -> set[Target]:

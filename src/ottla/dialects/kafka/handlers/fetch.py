@@ -193,6 +193,8 @@ class _Fetch:
                 if read.is_unknown == is_unknown and self._context.include(entries[index], read):
                     chosen_entries.append(entries[index])
                     chosen_reads.append(read)
+                    if read.size_bytes and read.source is not None:
+                        read.source.fetched_bytes += read.size_bytes
         return TopicsEncoder(chosen_entries, chosen_reads, self._api_version)
 
 

@@ -94,6 +94,7 @@ def _encode(
     """Return the encoded `topics` array, taking unchanged topics from the cache."""
     cache, version = topic_cache(context.broker.image), context.api_version
     writer = Writer()
+    failed: list[MetadataResponseTopic] = []
     count = 0
     for count, topic in enumerate(topics, 1):
         operations = _operations(topic, context) if request.include_topic_authorized_operations else OPERATIONS_OMITTED
@@ -101,11 +102,12 @@ def _encode(
             encoded = cache.get(topic, version, operations) or (yield from cache.build(topic, version, operations))
         else:
             topic.topic_authorized_operations = operations
+            failed.append(topic)
             encoded = encode_topic(topic, version)
         writer.merged.write(encoded)
         if count % ITEMS_PER_STEP == 0:
             yield
-    return writer.finish_array(count)
+    return writer.finish_array(count, failed)
 
 
 def _operations(topic: Found, context: RequestContext) -> int:

@@ -15,16 +15,18 @@ from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.clock import Timer
-from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.kafka.request_stats import ConnectionStats
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, RequestTimedOut
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
+from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import FrameReader
 from ottla.protocol.one_batch import OneBatch, read_one_batch, read_timeout_ms
 
 MIN_TIMEOUT_MS: Final = 1_000
 """Kafka ignores the timeout for acks=1, so such requests may carry one that no upload could meet."""
+_PRODUCE: Final = int(ApiKey.PRODUCE)
 RUN_REQUESTS: Final = 16
 """The maximum number of requests in a run."""
 INFLATE_LIMIT: Final = 1024 * 1024
@@ -35,9 +37,19 @@ INFLATE_LIMIT: Final = 1024 * 1024
 class AppendedRun:
     """Requests whose batches have been appended."""
 
-    __slots__ = ("_deferred", "_requests", "_settled", "_tickets", "_timer")
+    __slots__ = ("_deferred", "_partition", "_requests", "_settled", "_started_at", "_stats", "_tickets", "_timer")
 
-    def __init__(self, requests: list[OneBatch], tickets: list[Ticket]) -> None:
+    def __init__(
+        self,
+        requests: list[OneBatch],
+        tickets: list[Ticket],
+        partition: Partition,
+        stats: ConnectionStats | None,
+        started_at: float,
+    ) -> None:
+        self._partition = partition
+        self._stats = stats
+        self._started_at = started_at
         self._requests = requests
         self._tickets = tickets
         self._settled = 0
@@ -70,8 +82,13 @@ class AppendedRun:
             if ticket.is_durable:
                 request.write_response(out, ticket.base_offset, ticket.log_append_time_ms, ticket.log_start_offset, 0)
             else:
-                code = error_code(ticket.error or RequestTimedOut())
-                request.write_response(out, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, code)
+                error = ticket.error or RequestTimedOut()
+                if self._stats is not None:
+                    topic, number = self._partition.topic_partition
+                    self._stats.fail(_PRODUCE, error, topic, number)
+                request.write_response(out, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, error.code)
+        if self._stats is not None:
+            self._stats.count(_PRODUCE, self._started_at, len(self._tickets))
         return out.getvalue()
 
     def defer(self) -> DeferredResponse:
@@ -110,6 +127,7 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
     partition = _find_partition(first, context)
     if partition is None:
         return None
+    started_at = 0.0 if context.stats is None else context.stats.clock.monotonic()
     requests = [first]
     position = first.frame_bytes
     while len(requests) < max_requests:
@@ -121,7 +139,7 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
     tickets = _append(requests, partition, reader, context)
     if not tickets:
         return None
-    run = AppendedRun(requests, tickets)
+    run = AppendedRun(requests, tickets, partition, context.stats, started_at)
     if partition.lease is not None and not run.is_settled():
         run.expire_after(context.broker, read_timeout_ms(reader))
     for index in range(len(tickets)):

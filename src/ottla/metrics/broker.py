@@ -1,0 +1,132 @@
+"""`BrokerMetrics`: attaches the counters to a broker and renders all its metrics."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
+
+from prometheus_client import PROCESS_COLLECTOR
+
+from ottla._build import build_kind
+from ottla._version import __version__
+from ottla.broker.broker import Broker
+from ottla.broker.runtime.histogram import Histogram
+from ottla.dialects.kafka.admission import Admission
+from ottla.dialects.kafka.request_monitor import RequestMonitor
+from ottla.dialects.listener import Listener
+from ottla.engines.base import Engine, StorageOperation
+from ottla.metrics.groups import collect_groups
+from ottla.metrics.lag import LagReader
+from ottla.metrics.network import collect_listeners, collect_requests
+from ottla.metrics.scrape import Family, Scrape
+from ottla.metrics.topics import collect_topics
+from ottla.model import TRANSACTION_TOPIC
+
+if TYPE_CHECKING:
+    from ottla.cluster.control.plane import ControlPlane
+    from ottla.dialects.secure import SecureListeners
+
+LOOP_PROBE_SECONDS: Final = 0.25
+
+INFO: Final = Family("ottla_info", "The broker's identity.", ("cluster_id", "node_id", "version", "build"))
+READY: Final = Family("ottla_ready", "1 if the broker can serve its clients.")
+BROKERS: Final = Family("kafka_brokers", "Live brokers in the cluster.")
+LOOP_LAG: Final = Family("ottla_event_loop_lag_seconds", "Delay of a timer that is due four times a second.")
+DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
+DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
+TRANSACTIONS: Final = Family("ottla_open_transactions", "Transactions that are ongoing or being completed.")
+TRANSACTION_AGE: Final = Family("ottla_oldest_transaction_age_seconds", "Age of the oldest open transaction.")
+STORAGE: Final[dict[StorageOperation, Family]] = {
+    "flush": Family("ottla_flush_duration_seconds", "Duration of a partition's fsync."),
+    "commit": Family("ottla_cluster_commit_duration_seconds", "Duration of a database commit, with retries."),
+    "upload": Family("ottla_cluster_upload_duration_seconds", "Duration of an upload to the object store."),
+}
+
+
+class MonitoredServer(Protocol):
+    """The parts of `ottla.server.Server` that metrics read."""
+
+    admission: Admission
+    listeners: list[Listener]
+    secure_listeners: SecureListeners | None
+    control: ControlPlane | None
+
+    @property
+    def broker(self) -> Broker: ...
+
+    def readiness_problems(self) -> Sequence[str]: ...
+
+
+class BrokerMetrics:
+    """Create it before the listeners accept connections, and use it only on the broker's event loop."""
+
+    def __init__(self, server: MonitoredServer, engine: Engine) -> None:
+        self._server = server
+        self._broker = server.broker
+        self.clients = RequestMonitor()
+        server.admission.attach(self.clients, first=True, fast_path=False)
+        self._histograms = {LOOP_LAG: Histogram()}
+        engine.observe_durations(self._observer)
+        remote = None
+        if server.control is not None:
+            from ottla.metrics.remote_logs import RemoteLogs
+
+            remote = RemoteLogs(self._broker, server.control.network)
+        self._lag = LagReader(self._broker, remote)
+        self._rendering: asyncio.Task[bytes] | None = None
+        self._probe = asyncio.create_task(self._probe_loop())
+
+    async def render(self) -> bytes:
+        """Return all metrics in Prometheus' text format. Concurrent callers share one scrape."""
+        if self._rendering is None or self._rendering.done():
+            self._rendering = asyncio.create_task(self._render())
+        return await asyncio.shield(self._rendering)
+
+    async def close(self) -> None:
+        """Stop measuring. A running scrape finishes first, because it may hold leased files."""
+        self._probe.cancel()
+        await asyncio.wait([task for task in (self._probe, self._rendering) if task is not None])
+
+    def _observer(self, operation: StorageOperation) -> Callable[[float], None]:
+        return self._histograms.setdefault(STORAGE[operation], Histogram()).observe
+
+    async def _probe_loop(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            due_at = loop.time() + LOOP_PROBE_SECONDS
+            await asyncio.sleep(LOOP_PROBE_SECONDS)
+            self._histograms[LOOP_LAG].observe(max(0.0, loop.time() - due_at))
+
+    async def _render(self) -> bytes:
+        scrape = Scrape(self._broker.time_slices)
+        self._collect_broker(scrape)
+        collect_requests(scrape, self.clients)
+        collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
+        await self._collect_transactions(scrape)
+        await collect_groups(scrape, self._broker, self._lag)
+        await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end offset
+        return await scrape.format(PROCESS_COLLECTOR.collect())
+
+    def _collect_broker(self, scrape: Scrape) -> None:
+        broker = self._broker
+        scrape.add(INFO, 1, broker.cluster_id, str(broker.node_id), __version__, build_kind())
+        scrape.add(READY, not self._server.readiness_problems())
+        scrape.add(BROKERS, len(broker.membership.brokers(self._server.listeners[0].name)))
+        for family, histogram in self._histograms.items():
+            scrape.add_histogram(family, histogram)
+        for directory in broker.administration.log_directories():
+            if directory.total_bytes >= 0:
+                scrape.add(DISK_SIZE, directory.total_bytes, directory.path)
+                scrape.add(DISK_FREE, directory.usable_bytes, directory.path)
+
+    async def _collect_transactions(self, scrape: Scrape) -> None:
+        started_ms: list[int] = []
+        if self._broker.find_topic(TRANSACTION_TOPIC) is not None:
+            for shard in self._broker.transactions.shards.loaded():
+                await scrape.pause()
+                started_ms += [transaction.started_ms for transaction in shard.open_transactions()]
+        now_ms = self._broker.clock.wall_ms()
+        oldest_ms = min((one for one in started_ms if 0 <= one < now_ms), default=now_ms)
+        scrape.add(TRANSACTIONS, len(started_ms))
+        scrape.add(TRANSACTION_AGE, (now_ms - oldest_ms) / 1000)

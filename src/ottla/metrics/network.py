@@ -1,0 +1,48 @@
+"""Metrics of requests, connections and authentication."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from ottla.dialects.kafka.request_monitor import RequestMonitor
+from ottla.dialects.listener import Listener
+from ottla.metrics.scrape import Family, Scrape
+from ottla.protocol.apis import API
+
+if TYPE_CHECKING:
+    from ottla.dialects.secure import SecureListeners
+
+_LISTENER: Final = ("listener",)
+REQUESTS: Final = Family("ottla_requests_total", "Completed requests.", ("api",))
+LATENCY: Final = Family("ottla_request_duration_seconds", "Time until the response is ready.", ("api",))
+ERRORS: Final = Family("ottla_request_errors_total", "Responses that contain the error.", ("api", "error"))
+CONNECTIONS: Final = Family("ottla_connections", "Open connections.", _LISTENER)
+FAILURES: Final = Family(
+    "ottla_authentication_failures_total", "Failed SASL logins and TLS handshakes.", ("listener", "layer")
+)
+EXPIRY: Final = Family("ottla_certificate_expiry_timestamp_seconds", "When the certificate expires.", _LISTENER)
+RELOAD_FAILURES: Final = Family("ottla_certificate_reload_failures_total", "Failed certificate reloads.", _LISTENER)
+
+
+def collect_requests(scrape: Scrape, monitor: RequestMonitor) -> None:
+    for key, api in API.items():
+        stats = monitor.apis[key]
+        if requests := sum(stats.latency.counts):
+            scrape.add(REQUESTS, requests, api.name)
+            scrape.add_histogram(LATENCY, stats.latency, api.name)
+        for error, count in stats.errors.items():
+            scrape.add(ERRORS, count, api.name, error)
+
+
+def collect_listeners(scrape: Scrape, listeners: Sequence[Listener], secure: SecureListeners | None) -> None:
+    for listener in listeners:
+        scrape.add(CONNECTIONS, listener.connection_count, listener.name)
+    if secure is None:
+        return
+    for name, sasl in secure.sasl.items():
+        scrape.add(FAILURES, sasl.failures, name, "sasl")
+    for name, dialect in secure.tls.items():
+        scrape.add(FAILURES, dialect.failures, name, "tls")
+        scrape.add(EXPIRY, dialect.tls.certificate.not_valid_after_utc.timestamp(), name)
+        scrape.add(RELOAD_FAILURES, dialect.tls.reload_failures, name)

@@ -1,0 +1,45 @@
+"""Metrics of topics and partitions. Each broker reports the partitions that it leads."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla.broker.broker import Broker
+from ottla.errors import KafkaError, KafkaStorageError
+from ottla.metrics.scrape import Family, Scrape
+
+_TOPIC: Final = ("topic",)
+_PARTITION: Final = ("topic", "partition")
+PARTITIONS: Final = Family("kafka_topic_partitions", "Partitions that this broker leads.", _TOPIC)
+END_OFFSET: Final = Family("kafka_topic_partition_current_offset", "The high watermark.", _PARTITION)
+START_OFFSET: Final = Family("kafka_topic_partition_oldest_offset", "The log start offset.", _PARTITION)
+SIZE: Final = Family("ottla_topic_size_bytes", "Size of the log segments.", _TOPIC)
+RECORDS_IN: Final = Family("ottla_topic_produced_records_total", "Records appended by producers.", _TOPIC)
+BYTES_IN: Final = Family("ottla_topic_produced_bytes_total", "Batch bytes appended by producers.", _TOPIC)
+BYTES_OUT: Final = Family("ottla_topic_fetched_bytes_total", "Batch bytes returned by Fetch.", _TOPIC)
+OFFLINE: Final = Family("ottla_offline_partitions", "Partitions whose log cannot be opened.")
+
+
+async def collect_topics(scrape: Scrape, broker: Broker) -> None:
+    offline = 0
+    for name in list(broker.image.topic_names()):
+        partitions = list(broker.partitions_of(name))
+        led = size_bytes = 0
+        for number, partition in enumerate(partitions):
+            await scrape.pause()
+            try:
+                partition.check_leader()
+                led += 1
+                offsets = partition.offsets()
+                size_bytes += partition.size_bytes()
+            except KafkaError as error:  # otherwise it has another leader, or was deleted meanwhile
+                offline += isinstance(error, KafkaStorageError)
+            else:
+                scrape.add(END_OFFSET, offsets.high_watermark, name, str(number))
+                scrape.add(START_OFFSET, offsets.log_start_offset, name, str(number))
+        scrape.add(PARTITIONS, led, name)
+        scrape.add(SIZE, size_bytes, name)
+        scrape.add(RECORDS_IN, sum(partition.produced_records for partition in partitions), name)
+        scrape.add(BYTES_IN, sum(partition.produced_bytes for partition in partitions), name)
+        scrape.add(BYTES_OUT, sum(partition.fetched_bytes for partition in partitions), name)
+    scrape.add(OFFLINE, offline)

@@ -1,0 +1,131 @@
+"""What a scrape reports after real client traffic."""
+
+import time
+
+import pytest
+
+from ottla.client import (
+    Admin,
+    ClientProperties,
+    Consumer,
+    OffsetAndMetadata,
+    Producer,
+    ProducerSettings,
+    TopicPartition,
+)
+from ottla.errors import KafkaError, SaslAuthenticationFailed, TopicAlreadyExists
+from ottla.metrics.scrape import SAMPLES_PER_STEP
+from ottla.security.development import create_setup
+from tests.metrics.harness import async_test, monitored, scrape
+
+ORDERS = TopicPartition("orders", 0)
+HOUR = 3600
+
+
+async def produce_aged(server, *hours):
+    """Write one batch whose records are this many hours old."""
+    async with Producer(server.address) as producer:
+        for age in hours:
+            await producer.send("orders", b"value", partition=0, timestamp_ms=int((time.time() - age * HOUR) * 1000))
+
+
+async def lag(server):
+    samples = await scrape(server)
+    (records,), (seconds,) = samples("kafka_consumergroup_lag"), samples("ottla_consumergroup_lag_seconds")
+    assert samples("kafka_consumergroup_lag_sum") == [records]
+    return records, round(seconds / HOUR)
+
+
+@async_test
+async def test_lag_is_exact_in_records_and_seconds(tmp_path):
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        await admin.create_topic("orders", partitions=2)  # partition 1 has no commit, and so no lag
+        await produce_aged(server, 9, 5, 2)
+        for offset, expected in ((1, (2, 5)), (3, (0, 0)), (99, (0, 0)), (0, (3, 9))):
+            await admin.groups.commit("g", {ORDERS: OffsetAndMetadata(offset)})
+            assert await lag(server) == expected
+        await admin.delete_records({ORDERS: 2})
+        assert await lag(server) == (1, 2)
+
+
+@async_test
+async def test_open_transactions_and_their_trailing_marker(tmp_path):
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        async with Producer(server.address, settings=ProducerSettings(transactional_id="t")) as producer:
+            async with producer.transaction():
+                await (await producer.send("orders", b"value"))
+                assert (await scrape(server))("ottla_open_transactions") == [1]
+            await admin.transactions.fence("t")  # waits for the markers
+        await admin.groups.commit("g", {ORDERS: OffsetAndMetadata(1)})
+        samples = await scrape(server)
+        assert samples("ottla_open_transactions") == samples("ottla_consumergroup_lag_seconds") == [0]
+        assert samples("kafka_consumergroup_lag") == [1]
+
+
+@async_test
+async def test_series_disappear_with_their_topic_and_group(tmp_path):
+    group = 'a "group"\n\\ ottla_ready 0'
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        await admin.create_topic("orders", partitions=SAMPLES_PER_STEP + 1)
+        await admin.groups.commit(group, {ORDERS: OffsetAndMetadata(0)})
+        samples = await scrape(server)
+        assert samples("kafka_consumergroup_members", consumergroup=group) == [0]
+        assert samples("kafka_topic_partition_current_offset", topic="orders") == [0] * (SAMPLES_PER_STEP + 1)
+        assert samples.text.count("# TYPE kafka_topic_partition_current_offset ") == 1
+        await admin.delete_topics(["orders"])
+        assert "orders" not in (await scrape(server)).text
+        await admin.groups.delete([group])
+        assert "consumergroup" not in (await scrape(server)).text
+
+
+@pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"], ids=["fast path", "general path"])
+@async_test
+async def test_traffic_is_counted(tmp_path, timestamps):
+    async with monitored(tmp_path, {"log.message.timestamp.type": timestamps}) as server:
+        for _ in range(3):
+            await produce_aged(server, 0)
+        async with Consumer(server.address, auto_offset_reset="earliest") as consumer:
+            await consumer.assign_topics("orders")
+            await consumer.next_record()
+        samples = await scrape(server)
+        size = (tmp_path / "data/orders-0" / f"{0:020}.log").stat().st_size
+    assert samples("ottla_requests_total", api="Produce") == samples("ottla_topic_produced_records_total") == [3]
+    assert samples("ottla_request_duration_seconds_bucket", api="Produce", le="+Inf") == [3]
+    assert samples("ottla_topic_produced_bytes_total") == samples("ottla_topic_fetched_bytes_total") == [size]
+    assert samples("ottla_flush_duration_seconds_count")[0] >= 3
+
+
+@async_test
+async def test_failures_are_counted_and_attributed_to_their_client(tmp_path):
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        await admin.create_topic("orders")
+        for _ in range(2):
+            with pytest.raises(TopicAlreadyExists):
+                await admin.create_topic("orders")
+        await admin.describe_topics(["missing"])
+        async with Consumer(server.address, auto_offset_reset="none") as consumer:
+            await consumer.assign([ORDERS])
+            consumer.seek(ORDERS, 7)
+            with pytest.raises(KafkaError):
+                await consumer.next_record()
+        assert (await scrape(server))("ottla_request_errors_total", api="CreateTopics") == [2]
+        failures = {one.api: one for client in server.metrics.clients.snapshot() for one in client.failures}
+    assert (failures["CreateTopics"].reason, failures["CreateTopics"].times) == ("Topic 'orders' already exists.", 2)
+    assert (failures["Metadata"].error, failures["Metadata"].topic) == ("UNKNOWN_TOPIC_OR_PARTITION", "missing")
+    assert (failures["Fetch"].error, failures["Fetch"].partition) == ("OFFSET_OUT_OF_RANGE", 0)
+
+
+@async_test
+async def test_failed_logins_and_certificate_expiry(tmp_path):
+    setup = create_setup(tmp_path / "security", port=0)
+
+    async with monitored(tmp_path, setup.server) as server:
+        wrong = ClientProperties({**setup.librdkafka, "sasl.password": "hunter2", "bootstrap.servers": server.address})
+        with pytest.raises(SaslAuthenticationFailed):
+            async with Admin(server.address, cluster=wrong.cluster_settings()):
+                pass
+        samples, (client,) = await scrape(server), server.metrics.clients.snapshot()
+    assert samples("ottla_authentication_failures_total", layer="sasl") == [1]
+    assert min(samples("ottla_certificate_expiry_timestamp_seconds")) > time.time()
+    assert client.failures[0].error == "SASL_AUTHENTICATION_FAILED"
+    assert "hunter2" not in repr(client)
