@@ -37,6 +37,7 @@ FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 MINUTES ?= 10
 SERVE ?=
+HTTP ?= 127.0.0.1:9080
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
@@ -68,8 +69,8 @@ $(BUILT): $(RUNTIME) $(SOURCES) pyproject.toml setup.py
 
 build: $(BUILT) ## build the wheel and install it as .venv/bin/ottla
 
-serve: $(BUILT) ## start a broker on localhost:9092 with its data in ./ottla-data
-	@$(BIN)/ottla serve $(SERVE)
+serve: $(BUILT) ## start a broker on localhost:9092, with its console on localhost:9080 and its data in ./ottla-data
+	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(SERVE)
 
 test: $(INSTALLED) ## run the unit tests on the installed build; needs only Python
 	@$(PYTEST)

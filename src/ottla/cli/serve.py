@@ -1,7 +1,7 @@
 """`ottla serve`: run a broker until a signal stops it.
 
-Stdout gets one line, `ottla ready on HOST:PORT`, once clients can connect; logs go to stderr. `--read-only` serves an
-Ottla or Kafka data directory under its own node id without modifying it.
+Stdout gets `ottla ready on HOST:PORT` once clients can connect, then the URL of `--http`; logs go to stderr.
+`--read-only` serves an Ottla or Kafka data directory under its own node id without modifying it.
 
 Startup time matters, so this module imports only what a broker needs.
 """
@@ -14,8 +14,9 @@ import gc
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, LogLines
@@ -25,6 +26,10 @@ from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit
+
+if TYPE_CHECKING:
+    from ottla.cli.serve_http import HttpPort
+    from ottla.server import Server
 
 EXIT_USAGE: Final = 2
 EXIT_FAILED: Final = 1
@@ -103,6 +108,14 @@ def serve_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--health-socket", metavar="PATH", help="report readiness here, for `ottla ready --socket`")
     parser.add_argument("--log-format", choices=("text", "json"), default="text", help="format of the log on stderr")
+    parser.add_argument("--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console")
+    parser.add_argument("--console", choices=("on", "read-only", "off"), default="on", help="the mode of the console")
+    parser.add_argument(
+        "--console-allow-anonymous", action="store_true", help="serve the console off loopback even without a login"
+    )
+    parser.add_argument(
+        "--console-allow-host", action="append", default=[], metavar="NAME", help="a DNS name of the console"
+    )
     return parser
 
 
@@ -126,24 +139,40 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
     limit = raise_descriptor_limit()
     if limit < LOW_DESCRIPTOR_LIMIT:
         _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
-    is_read_only = options.read_only is not None
-    server = Server(config, is_read_only=is_read_only)
+    server = Server(config, is_read_only=options.read_only is not None, with_metrics=options.http is not None)
     try:
-        await server.start()
-    except StartError as error:
-        return _fail(str(error), EXIT_FAILED)
+        http = None if options.http is None else _bind_http(server, options)
+        async with http or nullcontext():
+            await server.start()
+            await _report_ready_until(stopped, server, options, http)
+    except (ConfigError, StartError) as error:
+        return _fail(str(error), EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED)
+    await server.stop()
+    return 0
+
+
+def _bind_http(server: Server, options: argparse.Namespace) -> HttpPort:
+    from ottla.cli.serve_http import HttpPort
+
+    return HttpPort(server, options)
+
+
+async def _report_ready_until(
+    stopped: asyncio.Event, server: Server, options: argparse.Namespace, http: HttpPort | None
+) -> None:
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
     gc.set_threshold(20_000)  # at the default, one request for many partitions triggers several futile collections
     gc.enable()
-    if is_read_only:
-        _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": ",".join(config.log_dirs)})
+    if options.read_only is not None:
+        _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": options.read_only})
     health = (
         await open_health_socket(options.health_socket, server.readiness_problems) if options.health_socket else None
     )
     # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
     notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
+    lines = [f"ottla ready on {server.address}", *([] if http is None else [http.announce()])]
     try:
-        print(f"ottla ready on {server.address}", flush=True)
+        print("\n".join(lines), flush=True)
     except OSError:  # the broker does not depend on a reader of its output
         drop_output(sys.stdout)
     await stopped.wait()
@@ -151,8 +180,6 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
     notify_systemd("STOPPING=1")
     if health is not None:
         health.close()
-    await server.stop()
-    return 0
 
 
 def _fail(message: str, code: int) -> int:

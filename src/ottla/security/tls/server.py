@@ -55,6 +55,10 @@ class ServerTls:
             key = f"listener.name.{listener.name.lower()}.{CLIENT_AUTH}"
             _log.warning("%s does not apply to SASL_SSL listeners; set %s to check certificates", CLIENT_AUTH, key)
 
+    @property
+    def requires_client_certificate(self) -> bool:
+        return self._context.verify_mode == ssl.CERT_REQUIRED
+
     def configure(self, config: BrokerConfig) -> None:
         """Use dynamically changed stores from the next handshake on."""
         self._properties = _tls_properties(config, self._listener)

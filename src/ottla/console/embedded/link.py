@@ -1,0 +1,97 @@
+"""Calls from the HTTP process to its broker, as pickles on a private socket pair."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import pickle
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+LENGTH_BYTES: Final = 4
+TIMEOUT_SECONDS: Final = 10.0
+
+Calls = Mapping[str, Callable[..., Awaitable[object]]]
+
+_log = logging.getLogger(__name__)
+
+
+class ConsoleTarget(NamedTuple):
+    """The listener that the console connects to, and the console's options. `trust` is None without TLS."""
+
+    advertised: tuple[str, int]
+    bound: tuple[str, int]
+    mechanisms: Sequence[str]
+    trust: Mapping[str, str] | None
+    is_read_only: bool
+    allowed_hosts: Sequence[str]
+
+
+class BrokerUnavailable(Exception):
+    """The broker failed a call or did not respond."""
+
+
+class BrokerLink:
+    """The calling side."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._ids = itertools.count()
+        self._pending: dict[int, asyncio.Future[object]] = {}
+
+    def notify(self, name: str, *arguments: object) -> int:
+        """Start a call without waiting for it, and return its id."""
+        call_id = next(self._ids)
+        _send(self._writer, (call_id, name, arguments))
+        return call_id
+
+    async def call(self, name: str, timeout: float | None = TIMEOUT_SECONDS) -> Any:
+        """Return the result of a call. Raises `BrokerUnavailable`."""
+        call_id = self.notify(name)
+        future = self._pending[call_id] = asyncio.get_running_loop().create_future()
+        try:
+            result = await asyncio.wait_for(future, timeout)
+        except TimeoutError:
+            raise BrokerUnavailable(f"the broker did not respond within {timeout} s") from None
+        finally:
+            del self._pending[call_id]
+        if isinstance(result, BrokerUnavailable):
+            raise result
+        return result
+
+    async def run(self) -> None:
+        """Deliver results until the broker closes the link or dies."""
+        async for call_id, result in _messages(self._reader):
+            if (future := self._pending.get(call_id)) is not None and not future.done():
+                future.set_result(result)
+
+
+async def serve_calls(calls: Calls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Run calls concurrently until the link closes."""
+
+    async def respond(call_id: int, name: str, arguments: Sequence[object]) -> None:
+        try:
+            _send(writer, (call_id, await calls[name](*arguments)))
+        except Exception:
+            _log.exception("an HTTP request failed", extra={"call": name})
+            _send(writer, (call_id, BrokerUnavailable("internal error; see the broker's log")))
+
+    async with asyncio.TaskGroup() as tasks:
+        async for message in _messages(reader):
+            tasks.create_task(respond(*message))
+
+
+def _send(writer: asyncio.StreamWriter, message: object) -> None:
+    if not writer.is_closing():
+        data = pickle.dumps(message)
+        writer.writelines((len(data).to_bytes(LENGTH_BYTES), data))
+
+
+async def _messages(reader: asyncio.StreamReader) -> AsyncIterator[Any]:
+    with suppress(asyncio.IncompleteReadError, ConnectionError):
+        while True:
+            length = int.from_bytes(await reader.readexactly(LENGTH_BYTES))
+            yield pickle.loads(await reader.readexactly(length))

@@ -1,0 +1,103 @@
+"""The HTTP process: /metrics, /healthz, /readyz and the console. It exits when its broker does."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+from typing import Final
+
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+from starlette.routing import Mount, Route
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from ottla.console.embedded.link import BrokerLink, BrokerUnavailable, ConsoleTarget
+from ottla.console.http_server import serve_http
+
+METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+STARTUP_WAIT_SECONDS: Final = 0.5
+
+
+class _Endpoints:
+    def __init__(self, link: BrokerLink) -> None:
+        self._link = link
+        # Completes when the broker has started. A string says why there is no console.
+        self._target: asyncio.Task[ConsoleTarget | str] = asyncio.create_task(link.call("console", timeout=None))
+        self._scrape: asyncio.Task[bytes] | None = None
+        self._console: ASGIApp | None = None
+
+    async def healthz(self, request: Request) -> Response:
+        if self._target.done():  # a long recovery must not fail a liveness probe
+            await self._link.call("ping")
+        return PlainTextResponse("ok\n")
+
+    async def readyz(self, request: Request) -> Response:
+        await self._require_started()
+        problems = await self._link.call("readiness")
+        return PlainTextResponse("\n".join(problems or ["ready"]) + "\n", 503 if problems else 200)
+
+    async def metrics(self, request: Request) -> Response:
+        await self._require_started()
+        if self._scrape is None or self._scrape.done():  # concurrent scrapes share the broker's work
+            self._scrape = asyncio.create_task(self._link.call("metrics"))
+        return Response(await asyncio.shield(self._scrape), media_type=METRICS_TYPE)
+
+    async def console(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._require_started()
+        if self._console is None:
+            self._console = self._create_console(self._target.result())
+        await self._console(scope, receive, send)
+
+    def _create_console(self, target: ConsoleTarget | str) -> ASGIApp:
+        if isinstance(target, str):
+            return PlainTextResponse(f"{target}\n/metrics, /healthz and /readyz are available.\n", 403)
+        return PlainTextResponse("Not Found", 404)
+
+    async def _require_started(self) -> None:
+        await asyncio.wait([self._target], timeout=STARTUP_WAIT_SECONDS)
+        if not self._target.done():
+            raise BrokerUnavailable("the broker is starting")
+
+
+class _LogForwarder(logging.Handler):
+    """Sends records to the broker, which writes them in its log format."""
+
+    def __init__(self, link: BrokerLink) -> None:
+        super().__init__()
+        self._link = link
+        self._loop = asyncio.get_running_loop()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._loop.call_soon_threadsafe(self._link.notify, "log", record.levelno, self.format(record))
+
+
+async def _unavailable(request: Request, error: Exception) -> Response:
+    return PlainTextResponse(f"{error}\n", 503)
+
+
+async def _serve(listener: socket.socket, to_broker: socket.socket) -> None:
+    link = BrokerLink(*await asyncio.open_unix_connection(sock=to_broker))
+    logging.basicConfig(format="%(message)s", handlers=[_LogForwarder(link)])
+    endpoints = _Endpoints(link)
+    routes = [
+        Route("/metrics", endpoints.metrics),
+        Route("/healthz", endpoints.healthz),
+        Route("/readyz", endpoints.readyz),
+        Mount("", endpoints.console),
+    ]
+    app = Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable})
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(serve_http(app, listener))
+        await link.run()
+        os._exit(0)  # release the port at once: a killed broker's successor needs it
+
+
+if __name__ == "__main__":
+    for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
+        signal.signal(number, signal.SIG_IGN)
+    asyncio.run(_serve(*(socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:])))

@@ -1,0 +1,46 @@
+"""The HTTP listening socket."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from ipaddress import ip_address
+
+from ottla.config.listeners import parse_listeners
+from ottla.config.values import ConfigError
+
+
+class CannotListen(Exception):
+    """The HTTP address cannot be bound."""
+
+
+def listen(flag: str, address: str) -> socket.socket:
+    """Listen at HOST:PORT. `flag` names the option in errors. Raises `ConfigError` or `CannotListen`."""
+    try:
+        (parsed,) = parse_listeners(flag, [f"HTTP://{address}"], {"HTTP": "PLAINTEXT"})
+    except ConfigError:
+        raise ConfigError(f"{flag}: expected HOST:PORT, such as 127.0.0.1:9080, got {address!r}") from None
+    try:
+        family = socket.AF_INET6 if ":" in parsed.host else socket.AF_INET
+        return socket.create_server((parsed.host, parsed.port), family=family)
+    except OSError as error:
+        is_taken = error.errno == errno.EADDRINUSE
+        reason = f"the port is in use; {flag} HOST:PORT selects another" if is_taken else error.strerror
+        raise CannotListen(f"cannot listen at {address}: {reason}") from None
+
+
+def is_loopback(listener: socket.socket) -> bool:
+    """Return whether only this machine can connect."""
+    return ip_address(listener.getsockname()[0]).is_loopback
+
+
+def reachable_host(bound: str) -> str:
+    """Return an address at which this machine reaches a socket that is bound to `bound`."""
+    return {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)
+
+
+def url_of(listener: socket.socket) -> str:
+    """Return the URL for a browser on this machine."""
+    bound, port = listener.getsockname()[:2]
+    host = reachable_host(bound)
+    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
