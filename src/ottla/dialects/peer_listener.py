@@ -22,6 +22,7 @@ from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.authentication import SaslDialect
 from ottla.dialects.kafka.cluster_gate import run_handler
 from ottla.dialects.kafka.dialect import KafkaDialect
+from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Router
@@ -30,6 +31,7 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.tls import TlsDialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
+from ottla.errors import NetworkException
 from ottla.protocol.apis import ApiKey
 from ottla.security.sasl.scram import CredentialStore, ScramServer
 from ottla.security.sasl.server import ServerMechanism
@@ -136,9 +138,11 @@ class _PeerRequests(Interceptor):
         return deferred
 
     def _handle(self, exchange: Exchange) -> Steps[Settled]:
-        leadership = exchange.context.broker.leadership
-        if leadership is not None and exchange.header.api_key != ApiKey.WRITE_TXN_MARKERS:  # which must stay in order
-            yield from leadership.catch_up()
+        leadership, header = exchange.context.broker.leadership, exchange.header
+        assert leadership is not None and exchange.request is not None
+        # Markers must stay in order, so they do not wait. Their sender distrusts "unknown topic" instead.
+        if header.api_key != ApiKey.WRITE_TXN_MARKERS and not (yield from leadership.catch_up()):
+            return error_response(exchange.request, header.api_version, NetworkException())
         return (yield from run_handler(exchange, self._router))
 
 
