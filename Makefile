@@ -181,6 +181,9 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 
 soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
+	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
+		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
+		groups/test_consumer_protocol.py transactions/test_exactly_once.py)
 	SECONDS=$$(($(MINUTES) * 60)) $(BIN)/python -m benchmarks.crash
 	SEEDS=$$(($(MINUTES) * 2)) $(BIN)/python -m tests.storage.crashes
 	$(MAKE) fuzz FUZZ_SECONDS=$$(($(MINUTES) * 5))
