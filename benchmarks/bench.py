@@ -1,4 +1,4 @@
-"""Measure Ottla beside Apache Kafka and the C baseline, and print or publish the tables.
+"""Measure Ottla versus Apache Kafka and the C baseline, and print or publish the tables.
 
     python -m benchmarks.bench [SECTION ...] [--rounds 5] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
 
@@ -98,7 +98,7 @@ SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
 
 
 def _parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Measure Ottla beside Apache Kafka and the C baseline.")
+    parser = argparse.ArgumentParser(description="Measure Ottla versus Apache Kafka and the C baseline.")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)")
     parser.add_argument("--systems", default=",".join(("floor", *BROKERS)), help="also noida (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="samples per load and system (default: %(default)s)")

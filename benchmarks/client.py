@@ -1,4 +1,4 @@
-"""Ottla's client beside confluent-kafka, aiokafka and kafka-python: records of 100 bytes in one partition.
+"""Ottla's client versus confluent-kafka, aiokafka and kafka-python: records of 100 bytes in one partition.
 
 All producers are idempotent and have the same batch size and linger time. Other settings are each client's defaults.
 """

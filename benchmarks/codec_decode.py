@@ -1,4 +1,4 @@
-"""CPU microseconds to decode and encode frequent messages, beside kio where it has them. The best run counts.
+"""CPU microseconds to decode and encode frequent messages, versus kio where it has them. The best run counts.
 
 python -m benchmarks.codec_decode
 """
@@ -86,10 +86,10 @@ def main() -> None:
     line("  64 KB of records", lambda: decode(ProduceRequest, 9, large))
     line("  schema-driven", lambda: schema_driven.read(Reader(produce, 0)))
     line("  kio (Rust)", lambda: kio_read(bytes(produce), 0))
-    answer = produce_response()
+    response = produce_response()
     line("make Produce response", produce_response)
-    line("encode Produce response v9", lambda: encode_parts(answer, 9))
-    line("  with header and size", lambda: encode_response_frame(0, 9, 7, answer))
+    line("encode Produce response v9", lambda: encode_parts(response, 9))
+    line("  with header and size", lambda: encode_response_frame(0, 9, 7, response))
 
     fetch = memoryview(bytearray(encode(fetch_request(), 12)))
     fetched = fetch_response()

@@ -68,7 +68,7 @@ def compact(system: str, log: Path, loadgen: Path) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix=f"compact-{system}-") as folder:
         data = Path(folder) / "data"
         shutil.copytree(log, data)
-        os.sync()  # what the copy left to write would be charged to whoever writes next
+        os.sync()  # what the copy left to write would be charged to the next writer
         port = find_free_port(2)
         with running(command(system, Path(folder), port), Path(folder) / "log") as server:
             Target(loadgen, f"127.0.0.1:{port}", server).call("ready", topic="ready", timeout=60)

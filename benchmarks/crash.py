@@ -262,7 +262,7 @@ class Run:
             self.victim.end()
             self.victim.begin()
 
-    def told(self) -> str:
+    def summary(self) -> str:
         deaths = ", ".join(f"{count} {where}" for where, count in self.deaths.items())
         kept = ", ".join(f"{check.acknowledged:,} {check.writer.topic}" for check in self.checks)
         return f"it ended {deaths}; acknowledged and checked: {kept}, {self.committer.committed:,} commits"
@@ -281,12 +281,12 @@ def main() -> None:
     try:
         run.run(seconds)
     except (Lost, KafkaException) as error:
-        sys.exit(f"crash: seed {seed}: {error}\ncrash: {run.told()}; the data and the broker's log are in {folder}")
+        sys.exit(f"crash: seed {seed}: {error}\ncrash: {run.summary()}; the data and the broker's log are in {folder}")
     finally:
         if run.victim.is_alive:
             run.victim.end()
     shutil.rmtree(folder)
-    print(f"crash: {run.told()}; nothing was lost, nothing is there twice")
+    print(f"crash: {run.summary()}; nothing was lost or duplicated")
 
 
 if __name__ == "__main__":

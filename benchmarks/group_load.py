@@ -43,9 +43,9 @@ ERROR_AT: Final = 8
 SIZE_BYTES: Final = 4
 NOT_READY: Final = (14, 15, 16)
 """Error codes of a coordinator that is still getting ready: loading, not available, not this one."""
-ANSWER_TIMEOUT_S: Final = 60.0
+RESPONSE_TIMEOUT_S: Final = 60.0
 
-Answered = Callable[[memoryview], None]
+ResponseCallback = Callable[[memoryview], None]
 
 
 def encode_frame(request: Message, version: int) -> bytes:
@@ -61,15 +61,15 @@ class Connection(asyncio.Protocol):
 
     def __init__(self) -> None:
         self._received = bytearray()
-        self._asked: deque[Answered] = deque()
+        self._pending: deque[ResponseCallback] = deque()
         self._transport: asyncio.WriteTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.WriteTransport, transport)  # uvloop's are no subclass
 
-    def send(self, frame: bytes, answered: Answered) -> None:
+    def send(self, frame: bytes, on_response: ResponseCallback) -> None:
         assert self._transport is not None
-        self._asked.append(answered)
+        self._pending.append(on_response)
         self._transport.write(frame)
 
     def data_received(self, data: bytes) -> None:
@@ -80,7 +80,7 @@ class Connection(asyncio.Protocol):
             end = position + SIZE_BYTES + int.from_bytes(received[position : position + SIZE_BYTES], "big")
             if end > len(received):
                 break
-            self._asked.popleft()(memoryview(bytes(received[position + SIZE_BYTES : end])))
+            self._pending.popleft()(memoryview(bytes(received[position + SIZE_BYTES : end])))
             position = end
         del received[:position]
 
@@ -90,9 +90,9 @@ class Connection(asyncio.Protocol):
         assert key is not None
         waiter: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
         self.send(encode_frame(request, version), waiter.set_result)
-        answer = await asyncio.wait_for(waiter, ANSWER_TIMEOUT_S)
-        _, position = decode_response_header(answer, API[key].response_header_version(version))
-        return decode(API[key].response, version, answer, position)
+        response = await asyncio.wait_for(waiter, RESPONSE_TIMEOUT_S)
+        _, position = decode_response_header(response, API[key].response_header_version(version))
+        return decode(API[key].response, version, response, position)
 
     def close(self) -> None:
         assert self._transport is not None
@@ -126,13 +126,13 @@ class Member:
             protocols=[JoinGroupRequestProtocol(name="none", metadata=b"")],
             member_id=self.member_id,
         )
-        answer = await connection.ask(request, JOIN_VERSION)
-        while answer.error_code in NOT_READY:
+        response = await connection.ask(request, JOIN_VERSION)
+        while response.error_code in NOT_READY:
             await asyncio.sleep(0.05)
-            answer = await connection.ask(request, JOIN_VERSION)
-        assert answer.error_code == 0, answer.error_code
-        self.member_id, self.generation_id = answer.member_id, answer.generation_id
-        leader_id: str = answer.leader
+            response = await connection.ask(request, JOIN_VERSION)
+        assert response.error_code == 0, response.error_code
+        self.member_id, self.generation_id = response.member_id, response.generation_id
+        leader_id: str = response.leader
         return leader_id
 
     async def sync(self, connection: Connection, members: Sequence[Member]) -> None:
@@ -143,8 +143,8 @@ class Member:
             member_id=self.member_id,
             assignments=[SyncGroupRequestAssignment(member_id=one.member_id, assignment=b"x") for one in members],
         )
-        answer = await connection.ask(request, SYNC_VERSION)
-        assert answer.error_code == 0, answer.error_code
+        response = await connection.ask(request, SYNC_VERSION)
+        assert response.error_code == 0, response.error_code
         beat = HeartbeatRequest(group_id=self.group_id, generation_id=self.generation_id, member_id=self.member_id)
         self.heartbeat = encode_frame(beat, HEARTBEAT_VERSION)
 
@@ -217,13 +217,15 @@ class Beating:
             self.lags.append(lag)
         self.in_flight += 1
 
-        def answered(answer: memoryview) -> None:
+        def on_response(response: memoryview) -> None:
             self.in_flight -= 1
             if is_measured:
                 self.latencies.append(time.monotonic() - started)
-            member.error_code = member.error_code or int.from_bytes(answer[ERROR_AT : ERROR_AT + 2], "big", signed=True)
+            member.error_code = member.error_code or int.from_bytes(
+                response[ERROR_AT : ERROR_AT + 2], "big", signed=True
+            )
 
-        connection.send(member.heartbeat, answered)
+        connection.send(member.heartbeat, on_response)
 
 
 async def run_load(
@@ -242,11 +244,11 @@ async def run_load(
         await asyncio.sleep(0.1)
     ends_at = [float("inf")]
     beats = asyncio.create_task(beating.run(lambda: time.monotonic() >= ends_at[0]))
-    everybody = [[Member(f"load-{number}") for _ in range(size)] for number in range(groups)]
-    at_once = max(connections // size, 1)
+    all_groups = [[Member(f"load-{number}") for _ in range(size)] for number in range(groups)]
+    concurrent = max(connections // size, 1)
     began = time.monotonic()
-    for first in range(0, groups, at_once):
-        formed = everybody[first : first + at_once]
+    for first in range(0, groups, concurrent):
+        formed = all_groups[first : first + concurrent]
         places = [joining[number * size : (number + 1) * size] for number in range(len(formed))]
         await asyncio.gather(*map(form, formed, places))
         for member in (member for members in formed for member in members):
@@ -270,7 +272,7 @@ async def run_load(
     return GroupFigures(
         forming_s,
         len(latencies),
-        sum(1 for members in everybody for member in members if member.error_code),
+        sum(1 for members in all_groups for member in members if member.error_code),
         beating.in_flight,
         latencies[len(latencies) // 2] * 1000,
         latencies[len(latencies) * 99 // 100] * 1000,

@@ -1,4 +1,4 @@
-"""The CPU time of a log append under the `os` policy, beside a bare `os.write`. The best round counts.
+"""The CPU time of a log append under the `os` policy, versus a bare `os.write`. The best round counts.
 
 python -m benchmarks.log_append [DIRECTORY]
 """

@@ -1,4 +1,4 @@
-"""CPU time to validate, decode and build records, beside aiokafka's C code. The best run counts.
+"""CPU time to validate, decode and build records, versus aiokafka's C code. The best run counts.
 
 python -m benchmarks.record_walk
 """

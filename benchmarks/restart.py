@@ -1,4 +1,4 @@
-"""Startup: on an empty directory beside other systems, and with many partitions after a clean stop or kill -9."""
+"""Startup: on an empty directory versus other systems, and with many partitions after a clean stop or kill -9."""
 
 from __future__ import annotations
 

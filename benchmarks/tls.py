@@ -1,4 +1,4 @@
-"""Broker CPU per GB over TLS and in plaintext, beside Apache Kafka, and the startup cost of security.
+"""Broker CPU per GB over TLS and in plaintext, versus Apache Kafka, and the startup cost of security.
 
     python -m benchmarks.tls [--megabytes 400] [--rounds 3] [--baseline PATH_TO_ANOTHER_OTTLA]
 

@@ -1,4 +1,4 @@
-"""Transactions per second beside Kafka, and startup with many transactional ids.
+"""Transactions per second versus Kafka, and startup with many transactional ids.
 
     python -m benchmarks.transactions [--only os fsync ids] [--write docs/performance.md]
 
@@ -170,7 +170,7 @@ def measure_startup(rounds: int) -> Sheet:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Measure transactions beside Apache Kafka.")
+    parser = argparse.ArgumentParser(description="Measure transactions versus Apache Kafka.")
     parser.add_argument("--only", nargs="+", choices=("os", "fsync", "ids"), help="sections to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3, help="(default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.7, help="length of a sample (default: %(default)s)")

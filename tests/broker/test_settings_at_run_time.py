@@ -13,7 +13,7 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.reassign_partitions import Reassignment
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
 from ottla.engine import Ticket
 from ottla.errors import (
@@ -32,7 +32,7 @@ SET, DELETE = 0, 1
 
 
 def alter(broker: Broker, resource_type: ResourceType, name: str, *changes: tuple[str, int, str | None]) -> None:
-    (error,) = at_once(broker.alter_configs([ConfigAlteration(resource_type, name, changes)])).result
+    (error,) = run_to_completion(broker.alter_configs([ConfigAlteration(resource_type, name, changes)])).result
     assert error is None, error
 
 
@@ -120,7 +120,7 @@ def test_no_topic_is_made_or_grows_where_every_log_directory_is_cordoned() -> No
         grown = metadata.create_partitions([GrownTopic("plain", 2), GrownTopic("own", 2, [[1]])]).result
         assert isinstance(grown["plain"], InvalidReplicationFactor)
         assert isinstance(grown["own"], InvalidReplicaAssignment)
-        (error,) = at_once(
+        (error,) = run_to_completion(
             metadata.reassign_partitions([Reassignment("plain", 0, [1])], allow_replication_factor_change=True)
         ).result
         assert isinstance(error, InvalidReplicaAssignment)
@@ -158,7 +158,7 @@ def test_a_restart_keeps_what_was_changed(tmp_path: Path) -> None:
 def test_a_broker_changes_its_own_settings_and_no_others() -> None:
     def check(broker: Broker) -> None:
         alter(broker, BROKER, "7", ("max.connections", SET, "9"))
-        (error,) = at_once(
+        (error,) = run_to_completion(
             broker.alter_configs([ConfigAlteration(BROKER, "1", [("max.connections", SET, "5")])])
         ).result
         assert isinstance(error, InvalidRequest)

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, Producer, sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.errors import ClusterAuthorizationFailed, InvalidRequest
@@ -79,7 +79,7 @@ async def test_acls_match_as_in_kafka_and_apply_at_once_to_an_open_connection(ro
     broker = with_topic(room)
     for allowed, acls in TRUTH_TABLE:
         revoke(broker)
-        assert not any(at_once(broker.administration.create_acls(acls)).result)
+        assert not any(run_to_completion(broker.administration.create_acls(acls)).result)
         assert await codes(room) == [0 if letter in allowed else DENIED for letter in "rwd"], acls
     assert broker.partition(TOPIC, 0).offsets().log_end_offset == sum("w" in allowed for allowed, _ in TRUTH_TABLE)
 
@@ -115,7 +115,7 @@ def test_only_valid_acls_are_stored_and_they_survive_a_restart(tmp_path):
 @on_broker(AS_SUPER_USER)
 async def test_the_largest_requests_fit_into_the_metadata_log(room):
     broker = room.running.broker
-    at_once(broker.administration.create_acls([allow("READ", f"{number:0200}") for number in range(10_000)]))
+    run_to_completion(broker.administration.create_acls([allow("READ", f"{number:0200}") for number in range(10_000)]))
     async with Admin(room.address) as admin:
         await admin.acls.create([allow("WRITE")])
         too_many, deleted = (await admin.acls.delete([AclFilter(), AclFilter(operation=Operation.READ)])).values()
@@ -126,7 +126,7 @@ async def test_the_largest_requests_fit_into_the_metadata_log(room):
 @on_broker(AUTHORIZER)
 async def test_errors_do_not_reveal_whether_a_topic_exists(room, topic):
     """KAFKA-3396, KAFKA-5547, KAFKA-12394."""
-    at_once(with_topic(room).administration.create_acls([allow("ALL", "g", resource=Resource.GROUP)]))
+    run_to_completion(with_topic(room).administration.create_acls([allow("ALL", "g", resource=Resource.GROUP)]))
     await room.ask(FindCoordinatorRequest(key="g"), 3)
     offsets = ListOffsetsRequest(topics=[ListOffsetsTopic(name=topic, partitions=[ListOffsetsPartition()])])
     commits = OffsetFetchRequest(group_id="g", topics=[OffsetFetchRequestTopic(name=topic, partition_indexes=[0])])

@@ -15,7 +15,7 @@ import pytest
 import uvloop
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.headers import RequestHeader, encode_request_header
 from ottla.testing.clock import ManualClock
@@ -57,7 +57,9 @@ class Client:
 
 
 def change(running: RunningBroker, key: str, value: str) -> None:
-    (error,) = at_once(running.broker.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])])).result
+    (error,) = run_to_completion(
+        running.broker.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])])
+    ).result
     assert error is None
 
 

@@ -324,7 +324,7 @@ def test_an_answer_to_nothing_is_refused() -> None:
 
 def test_a_request_without_an_answer_waits_for_none() -> None:
     connection = ClientConnection("test")
-    connection.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), has_answer=False)
+    connection.send(ApiKey.API_VERSIONS, 0, ApiVersionsRequest(), expects_response=False)
 
     assert connection.in_flight == 0
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.errors import ConnectionLost
 from ottla.config.values import ConfigError
 from ottla.protocol.messages.fetch import FetchResponse
@@ -196,7 +196,7 @@ async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_i
 async def test_only_loadable_stores_can_be_changed_dynamically(room):
     def alter(values, operation=0):
         changes = [(f"listener.name.ssl.{name}", operation, text) for name, text in values.items()]
-        (error,), _ = at_once(room.running.broker.alter_configs([ConfigAlteration(4, "1", changes)]))
+        (error,), _ = run_to_completion(room.running.broker.alter_configs([ConfigAlteration(4, "1", changes)]))
         return error
 
     renewed = key_store(issue_certificate(CA, "renewed", LOCAL_HOSTS))

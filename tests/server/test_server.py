@@ -11,7 +11,7 @@ import pytest
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.quorum import QuorumListener
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.listener import Listener
@@ -168,7 +168,7 @@ def test_chores_begin_with_the_settings_that_were_changed_before_the_start(tmp_p
         throttle = ("replica.alter.log.dirs.io.max.bytes.per.second", 0, "1")
         async with running_broker(settings) as running:
             broker = running.broker
-            at_once(broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [throttle])]))
+            run_to_completion(broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [throttle])]))
             broker.metadata.create_topics([NewTopic("t", 1, 1)])
             for _ in range(5):
                 broker.append(broker.partition("t", 0), memoryview(make_batch(value=b"x" * 100_000)))

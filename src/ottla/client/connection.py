@@ -24,7 +24,7 @@ from ottla.client.trace import trace_request
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
-from ottla.protocol.connection import Answer, ClientConnection, InvalidFrame
+from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 
 SOFTWARE_NAME: Final = "ottla-python"
@@ -34,7 +34,7 @@ API_VERSIONS_AT_MOST: Final = 4
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
 
-MAX_ANSWER_BYTES: Final = 256 * 1024 * 1024
+MAX_RESPONSE_BYTES: Final = 256 * 1024 * 1024
 """Larger than any fetch response, and smaller than the first bytes of an HTTP or TLS response read as a size."""
 
 _REAUTHENTICATE_AT: Final = 0.85
@@ -76,7 +76,7 @@ class Connection(asyncio.BufferedProtocol):
         self.on_lost: Callable[[Connection], None] | None = None
         self._settings = settings
         self._loop = asyncio.get_running_loop()
-        self._machine = ClientConnection(settings.client_id, MAX_ANSWER_BYTES)
+        self._machine = ClientConnection(settings.client_id, MAX_RESPONSE_BYTES)
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[tuple[asyncio.Future[Message], asyncio.TimerHandle]] = deque()
         self._lost: asyncio.Future[None] = self._loop.create_future()
@@ -158,14 +158,14 @@ class Connection(asyncio.BufferedProtocol):
             raise self._lost_because()
         sent: asyncio.Future[None] = self._loop.create_future()
         if self._needs_reauthentication():
-            self._postpone(partial(self._send_unanswered, api_key, request, api_version, sent), sent)
+            self._postpone(partial(self._send_one_way, api_key, request, api_version, sent), sent)
         else:
-            self._send_unanswered(api_key, request, api_version, sent)
+            self._send_one_way(api_key, request, api_version, sent)
         return sent
 
-    def _send_unanswered(self, api_key: ApiKey, request: Message, api_version: int, sent: asyncio.Future[None]) -> None:
+    def _send_one_way(self, api_key: ApiKey, request: Message, api_version: int, sent: asyncio.Future[None]) -> None:
         assert self._transport is not None
-        correlation_id, buffers = self._machine.send(api_key, api_version, request, has_answer=False)
+        correlation_id, buffers = self._machine.send(api_key, api_version, request, expects_response=False)
         trace_request(self.address, api_key, api_version, correlation_id, buffers)
         self._write(buffers)
         if not self._draining:
@@ -222,7 +222,7 @@ class Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         try:
             self._machine.buffer_updated(nbytes)
-            while (response := self._machine.next_answer()) is not None:
+            while (response := self._machine.next_response()) is not None:
                 self._settle(response)
         except (InvalidFrame, DecodeError) as error:
             self._abort(f"the response is not in the Kafka protocol ({error})")
@@ -248,7 +248,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.on_lost is not None:
             self.on_lost(self)
 
-    def _settle(self, response: Answer) -> None:
+    def _settle(self, response: ReceivedResponse) -> None:
         self._last_response_key = response.api_key
         future, timer = self._waiting.popleft()
         timer.cancel()

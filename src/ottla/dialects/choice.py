@@ -69,5 +69,5 @@ class Dialects:
             JafkaTopics(self._broker, self._jafka_logs(), JafkaTopicSettings.from_config(config)),
             is_password=password_check(config.text("ottla.jafka.password")),
             random_below=random_below,
-            max_answer_bytes=config.fetch_max_bytes,
+            max_response_bytes=config.fetch_max_bytes,
         )

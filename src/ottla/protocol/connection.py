@@ -231,10 +231,10 @@ class FrameReader:
     def _keep_tail(self) -> None:
         """Move the unconsumed bytes to the start of a private buffer with spare capacity."""
         left = self._end - self._at
-        room = self._wanted_bytes(left)
+        capacity = self._wanted_bytes(left)
         own = self._own
-        if own is None or len(own) < room:
-            larger = self._buffers.take(room)
+        if own is None or len(own) < capacity:
+            larger = self._buffers.take(capacity)
             larger[:left] = self._source[self._at : self._end]
             if own is not None:
                 self._buffers.give_back(own)
@@ -265,7 +265,7 @@ class InFlight(NamedTuple):
     api_version: int
 
 
-class Answer(NamedTuple):
+class ReceivedResponse(NamedTuple):
     """A decoded response. It owns the memory of its records."""
 
     correlation_id: int
@@ -294,17 +294,17 @@ class ClientConnection:
         return len(self._in_flight)
 
     def send(
-        self, api_key: int, api_version: int, request: Message, *, has_answer: bool = True
+        self, api_key: int, api_version: int, request: Message, *, expects_response: bool = True
     ) -> tuple[int, list[bytes | memoryview]]:
         """Return the request's correlation id and its frame as buffers for one gathered write.
 
-        `has_answer` is False for Produce with acks=0, which has no response. Raises `UnsupportedVersion` for a
+        `expects_response` is False for Produce with acks=0, which has no response. Raises `UnsupportedVersion` for a
         field that the version cannot carry.
         """
         correlation_id = self._next_correlation_id
         parts = encode_request_frame(RequestHeader(api_key, api_version, correlation_id, self._client_id), request)
         self._next_correlation_id = (correlation_id + 1) & 0x7FFFFFFF
-        if has_answer:
+        if expects_response:
             self._in_flight.append(InFlight(correlation_id, api_key, api_version))
         return correlation_id, cast("list[bytes | memoryview]", parts)
 
@@ -313,23 +313,23 @@ class ClientConnection:
         return self.reader.get_buffer()
 
     def buffer_updated(self, received_bytes: int) -> None:
-        """Record received bytes; then call `next_answer` until it returns None."""
+        """Record received bytes; then call `next_response` until it returns None."""
         self.reader.buffer_updated(received_bytes)
 
-    def receive(self, data: bytes | memoryview) -> list[Answer]:
+    def receive(self, data: bytes | memoryview) -> list[ReceivedResponse]:
         """Copy in received bytes and return the responses that they complete."""
-        answers: list[Answer] = []
+        responses: list[ReceivedResponse] = []
         while data:
             buffer = self.get_buffer()
             size_bytes = min(len(buffer), len(data))
             buffer[:size_bytes] = data[:size_bytes]
             data = data[size_bytes:]
             self.buffer_updated(size_bytes)
-            while (answer := self.next_answer()) is not None:
-                answers.append(answer)
-        return answers
+            while (response := self.next_response()) is not None:
+                responses.append(response)
+        return responses
 
-    def next_answer(self) -> Answer | None:
+    def next_response(self) -> ReceivedResponse | None:
         """Return the next complete response, or None. Raises `InvalidFrame` or `DecodeError`."""
         view = self.reader.next_frame()
         if view is None:
@@ -345,4 +345,6 @@ class ClientConnection:
         version = in_flight.api_version
         if in_flight.api_key == ApiKey.API_VERSIONS and bytes(frame[body_at : body_at + 2]) == b"\x00\x23":
             version = 0  # UNSUPPORTED_VERSION is always written in the layout of version 0 (KIP-511)
-        return Answer(correlation_id, in_flight.api_key, version, decode(api.response, version, frame, body_at))
+        return ReceivedResponse(
+            correlation_id, in_flight.api_key, version, decode(api.response, version, frame, body_at)
+        )

@@ -175,10 +175,10 @@ def read_one_batch(reader: FrameReader, behind_bytes: i64 = 0) -> OneBatch | Non
         return None
     if version < FLEXIBLE_FROM:
         return _read_plain(front, version, body_at, behind_bytes)
-    asked = _read_flexible(front, version, body_at, behind_bytes)
-    if asked is None or bytes(reader.view(asked.records_end, asked.records_end + len(NO_TAGS))) != NO_TAGS:
+    parsed = _read_flexible(front, version, body_at, behind_bytes)
+    if parsed is None or bytes(reader.view(parsed.records_end, parsed.records_end + len(NO_TAGS))) != NO_TAGS:
         return None
-    return asked
+    return parsed
 
 
 def read_timeout_ms(reader: FrameReader) -> int:

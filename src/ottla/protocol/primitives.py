@@ -78,7 +78,7 @@ class Reader:
         self.buffer = buffer
         self.window_bytes = window_bytes
         self.low_bytes = low_bytes
-        self.room: i64 = most_elements
+        self.elements_left: i64 = most_elements
         self.origin: i64 = 0
         self.position: i64 = position
         self.end: i64 = len(buffer)
@@ -238,9 +238,9 @@ class Reader:
         count = self.nullable_length(compact)
         if count > self.end - self.position or count > MAX_ARRAY_COUNT:
             raise DecodeError(f"array of {count} elements exceeds the remaining {self.end - self.position} bytes")
-        if count > self.room:
+        if count > self.elements_left:
             raise TooManyElements(f"array of {count} elements exceeds the message's element limit")
-        self.room -= max(count, 0)
+        self.elements_left -= max(count, 0)
         return count
 
     def count(self, compact: bool) -> i64:

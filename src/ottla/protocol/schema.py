@@ -64,7 +64,7 @@ class Versions:
         self.ranges = [_parse_range(part) for part in text.split(",")]
 
     def __contains__(self, version: int) -> bool:
-        for low, high in self.ranges:  # noqa: SIM110 - asked for every stored record; a generator costs ten times as much
+        for low, high in self.ranges:  # noqa: SIM110 - runs for every stored record; a generator costs ten times as much
             if low <= version <= high:
                 return True
         return False

@@ -155,7 +155,7 @@ def test_whoever_hurries_is_answered_and_whoever_is_gone_is_not(run: Callable[..
     async def test(running: RunningBroker) -> None:
         append(running, b"a")
         hurried, gone = (Asked(running, min_count=2, max_wait_ms=1000) for _ in range(2))
-        hurried.fetch.hurry()
+        hurried.fetch.finish_now()
         gone.fetch.cancel()
         running.advance(2)
         assert (hurried.answers, gone.answers) == ([(1, b"a")], [])

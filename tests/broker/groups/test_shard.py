@@ -9,7 +9,7 @@ from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import CommittedOffset, offset_record, offset_tombstone
 from ottla.broker.groups.shard import GroupShard, encode_group_record, tombstone
 from ottla.broker.runtime.shards import ShardLog
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.clock import Timers
 from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import KafkaStorageError
@@ -63,7 +63,7 @@ class Log:
     def load(self) -> GroupShard:
         log = ShardLog(SHARD, 0, shard_services(self.store, Timers(), ManualClock()), pytest.fail)
         shard = GroupShard(log, make_simple_group=ClassicGroup)
-        at_once(shard.load())
+        run_to_completion(shard.load())
         return shard
 
     def offset(self, group_id: str = "g") -> int | None:

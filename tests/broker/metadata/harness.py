@@ -69,7 +69,7 @@ class MemoryStore:
     def high_watermark(self) -> int:
         return self.next_offset
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         return not self.is_full
 
     def become_leader(self) -> int:

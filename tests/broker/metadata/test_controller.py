@@ -25,7 +25,7 @@ from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import format_records
 from ottla.broker.metadata.state import MetadataState
 from ottla.broker.metadata.update_features import FeatureUpdate, decide_update_features
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
 from ottla.engine import Shard, StateRecord, Ticket
 from ottla.errors import InvalidTopicException, KafkaError, KafkaStorageError, PolicyViolation
@@ -160,20 +160,20 @@ def test_changes_are_announced_once_with_what_they_are() -> None:
 def test_producer_ids_come_from_recorded_blocks_and_never_come_again() -> None:
     store = MemoryStore(format_records())
     controller = start(store)
-    first = at_once(controller.next_producer_id())
+    first = run_to_completion(controller.next_producer_id())
     assert (first.result, first.ticket) == (0, store.tickets[-1])
-    assert at_once(controller.next_producer_id()).ticket is store.tickets[-1], "the block may still be lost"
+    assert run_to_completion(controller.next_producer_id()).ticket is store.tickets[-1], "the block may still be lost"
     store.tickets[-1].settle()
-    assert at_once(controller.next_producer_id()).ticket is None
-    ids = [at_once(controller.next_producer_id()).result for _ in range(1_000)]
+    assert run_to_completion(controller.next_producer_id()).ticket is None
+    ids = [run_to_completion(controller.next_producer_id()).result for _ in range(1_000)]
     assert ids == list(range(3, 1_003))
     assert [value for value in store.values() if value[1] == PRODUCER_IDS_TYPE][1:], "a second block was recorded"
-    assert at_once(start(store).next_producer_id()).result == 2_000
+    assert run_to_completion(start(store).next_producer_id()).result == 2_000
 
 
 def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> None:
     controller = start(offsets_topic_num_partitions="5")
-    at_once(controller.auto_create_topics_in_steps([OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"]))
+    run_to_completion(controller.auto_create_topics_in_steps([OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"]))
     offsets, transactions, mine = (controller.view.topic(n) for n in (OFFSETS_TOPIC, TRANSACTION_TOPIC, "mine"))
     assert offsets is not None and transactions is not None and mine is not None
     assert len(offsets.partitions) == 5
@@ -189,7 +189,7 @@ def test_internal_topics_are_made_with_the_settings_that_kafka_gives_them() -> N
 
 def test_creating_too_many_topics_unasked_fails_each_of_them() -> None:
     controller = start(num_partitions="6000")
-    answer = at_once(controller.auto_create_topics_in_steps(["a", "b"])).result
+    answer = run_to_completion(controller.auto_create_topics_in_steps(["a", "b"])).result
     assert [row.name for row in answer.values() if isinstance(row, KafkaError)] == ["POLICY_VIOLATION"] * 2
     assert controller.view.topic("a") is None
 
@@ -242,7 +242,7 @@ def test_a_change_that_cannot_be_appended_changes_nothing() -> None:
     store.is_broken = True
     with pytest.raises(KafkaStorageError):
         controller.create_topics([NewTopic("t")])
-    assert [type(row) for row in at_once(controller.auto_create_topics_in_steps(["u"])).result.values()] == [
+    assert [type(row) for row in run_to_completion(controller.auto_create_topics_in_steps(["u"])).result.values()] == [
         KafkaStorageError
     ]
     assert list(controller.view.topic_names()) == []
@@ -256,8 +256,10 @@ def test_on_a_full_disk_only_what_makes_room_is_recorded() -> None:
     with pytest.raises(KafkaStorageError, match="disk is full"):
         controller.create_topics([NewTopic("u", 1, 1)])
     with pytest.raises(KafkaStorageError, match="disk is full"):
-        at_once(controller.next_producer_id())
-    assert [type(row) for row in at_once(controller.create_internal_topic("v")).result.values()] == [KafkaStorageError]
+        run_to_completion(controller.next_producer_id())
+    assert [type(row) for row in run_to_completion(controller.create_internal_topic("v")).result.values()] == [
+        KafkaStorageError
+    ]
     (deleted,) = controller.delete_topics([TopicReference(name="t")]).result
     assert deleted.error is None
     assert list(controller.view.topic_names()) == []
@@ -326,7 +328,7 @@ def take_step(controller: LocalController, step: str, name: str, number: int) ->
             change = ("log.retention.ms", 0, str(number))
             controller.alter_configs([ConfigAlteration(ResourceType.BROKER, "", [change])])
         case "id":
-            at_once(controller.next_producer_id())
+            run_to_completion(controller.next_producer_id())
         case "append":
             topic = controller.view.topic(name)
             if topic is not None:
@@ -367,7 +369,7 @@ def test_a_snapshot_and_its_tail_replay_to_what_the_whole_log_replays_to(steps: 
 
 def test_the_metadata_topic_is_never_a_topic() -> None:
     controller = start()
-    at_once(controller.auto_create_topics_in_steps([METADATA_TOPIC]))
+    run_to_completion(controller.auto_create_topics_in_steps([METADATA_TOPIC]))
     assert controller.view.topic(METADATA_TOPIC) is None
     assert controller.view.topic_by_id(TopicId(bytes(15) + b"\x01")) is None
 

@@ -15,7 +15,7 @@ from ottla.broker.metadata.records import (
     encode_record,
 )
 from ottla.broker.metadata.registration import format_records
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from tests.broker.metadata.harness import LEVEL, MemoryStore, start, state_of, topic_id
 
 T1, HERE, THERE = topic_id(1), b"h" * 16, b"t" * 16
@@ -79,7 +79,7 @@ def test_replicas_that_are_gone_are_given_up_and_the_leader_epoch_does_not_fall(
     controller = start(store)
     before = controller.view.topic("t")
     assert before is not None
-    at_once(controller.reassign_partitions([Reassignment("t", 1, [1])], allow_replication_factor_change=True))
+    run_to_completion(controller.reassign_partitions([Reassignment("t", 1, [1])], allow_replication_factor_change=True))
     after = controller.view.topic("t")
     assert after is not None
     moved = after.partitions[1]

@@ -5,7 +5,7 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.session import AT_ONCE_ELEMENTS, KafkaSession
+from ottla.dialects.kafka.session import MAX_INLINE_ELEMENTS, KafkaSession
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import FrameReader, ReceiveBuffers
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
@@ -62,7 +62,7 @@ def test_every_request_is_reported_once(connect):
     talk = connect(interceptor := Scripted(is_fast=True))
     size = produce_twice(talk)
     talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(topic="missing")))
-    large = MetadataRequest(topics=[MetadataRequestTopic(name=TOPIC)] * (AT_ONCE_ELEMENTS + 1))
+    large = MetadataRequest(topics=[MetadataRequestTopic(name=TOPIC)] * (MAX_INLINE_ELEMENTS + 1))
     talk.send(talk.frame(ApiKey.METADATA, 9, large))
 
     assert interceptor.seen == [(2, size), "ProduceResponse", "MetadataResponse"]

@@ -19,12 +19,12 @@ from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
-from ottla.dialects.kafka.session import AT_ONCE_ELEMENTS, HELD_BYTES, MOST_ELEMENTS, KafkaSession
+from ottla.dialects.kafka.session import HELD_BYTES, MAX_ELEMENTS, MAX_INLINE_ELEMENTS, KafkaSession
 from ottla.dialects.session import Part, Peer
 from ottla.errors import CorruptMessage, InvalidFetchSessionEpoch, OutOfOrderSequenceNumber, UnknownTopicId
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
-from ottla.protocol.connection import Answer, ClientConnection, FrameReader, ReceiveBuffers
+from ottla.protocol.connection import ClientConnection, FrameReader, ReceiveBuffers, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
@@ -87,8 +87,8 @@ class Conversation:
         self.session = KafkaSession(Router(), context, self.channel, FrameReader(ReceiveBuffers()))
         self.client = ClientConnection("test")
 
-    def frame(self, key: ApiKey, version: int, request: Message, *, has_answer: bool = True) -> bytes:
-        return b"".join(self.client.send(key, version, request, has_answer=has_answer)[1])
+    def frame(self, key: ApiKey, version: int, request: Message, *, expects_response: bool = True) -> bytes:
+        return b"".join(self.client.send(key, version, request, expects_response=expects_response)[1])
 
     def send(self, data: bytes) -> None:
         while data:
@@ -98,7 +98,7 @@ class Conversation:
             data = data[size_bytes:]
             self.session.received(size_bytes)
 
-    def answers(self) -> list[Answer]:
+    def answers(self) -> list[ReceivedResponse]:
         said, self.channel.said = bytes(self.channel.said), bytearray()
         return self.client.receive(said)
 
@@ -126,7 +126,7 @@ def fetch(offset: int = 0) -> FetchRequest:
     return FetchRequest(max_wait_ms=500, min_bytes=1, topics=[FetchTopic(topic=TOPIC, partitions=[partition])])
 
 
-def base_offsets(answers: list[Answer]) -> list[int]:
+def base_offsets(answers: list[ReceivedResponse]) -> list[int]:
     offsets = []
     for answer in answers:
         assert isinstance(answer.message, ProduceResponse)
@@ -220,14 +220,14 @@ def test_nothing_is_begun_while_the_peer_does_not_read_its_answers(talk: Convers
 
 
 def test_acks_0_is_not_answered(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0), has_answer=False))
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0), expects_response=False))
     talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=1)))
 
     assert base_offsets(talk.answers()) == [1]
 
 
 def test_an_error_with_acks_0_ends_the_connection(talk: Conversation) -> None:
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0, topic="nowhere"), has_answer=False))
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(acks=0, topic="nowhere"), expects_response=False))
 
     assert talk.channel.is_closed
     assert talk.answers() == []
@@ -333,7 +333,7 @@ def random_frames(talk: Conversation, dice: Random, count: int) -> list[bytes]:
             partition = ListOffsetsPartition(partition_index=0, timestamp=-1)
             listed = ListOffsetsTopic(name=TOPIC, partitions=[partition])
             key, version, request = ApiKey.LIST_OFFSETS, 5, ListOffsetsRequest(topics=[listed])
-        frames.append(talk.frame(key, version, request, has_answer=kind != "silent"))
+        frames.append(talk.frame(key, version, request, expects_response=kind != "silent"))
     return frames
 
 
@@ -480,7 +480,7 @@ def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_pat
     refused = produce(acks=0, topic="nowhere")
     talk.send(
         talk.frame(ApiKey.PRODUCE, 9, produce())
-        + talk.frame(ApiKey.PRODUCE, 9, refused, has_answer=False)
+        + talk.frame(ApiKey.PRODUCE, 9, refused, expects_response=False)
         + talk.frame(ApiKey.PRODUCE, 9, produce())
     )
     was_closed = [talk.channel.is_closed]
@@ -530,7 +530,7 @@ def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path
     assert codes == [0, 0, OutOfOrderSequenceNumber.code]
 
 
-MANY = AT_ONCE_ELEMENTS + 1
+MANY = MAX_INLINE_ELEMENTS + 1
 
 
 class Busy:
@@ -547,7 +547,7 @@ class Busy:
     def turn(self) -> None:
         self.bench.timers.run_due(self.clock.monotonic())
 
-    def until_answered(self, count: int) -> tuple[list[Answer], int]:
+    def until_answered(self, count: int) -> tuple[list[ReceivedResponse], int]:
         """Take turns until the one has so many answers; the other one asks in each and is answered at once."""
         answers = self.one.answers()
         turns = 0
@@ -635,7 +635,7 @@ def test_a_produce_for_many_partitions_is_appended_in_many_turns_and_in_order(be
     frames.append(busy.one.frame(ApiKey.PRODUCE, 9, produce(acks=acks)))
     busy.one.send(b"".join(frames))
 
-    answers: list[Answer] = []
+    answers: list[ReceivedResponse] = []
     turns = 0
     while len(answers) < 3:
         busy.turn()
@@ -672,7 +672,7 @@ def test_what_refuses_the_whole_of_a_large_produce_is_what_is_found_first(begin:
 
 def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin) -> None:
     busy = begin(partitions=2)
-    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), has_answer=False))
+    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), expects_response=False))
     for _ in range(1000):
         busy.turn()
     assert busy.one.channel.is_closed and busy.bench.broker.partition(TOPIC, 1).offsets().log_end_offset == 1
@@ -680,7 +680,7 @@ def test_a_produce_without_an_answer_that_fails_ends_the_connection(begin: Begin
 
 def test_more_elements_than_one_request_may_have_end_the_connection_after_earlier_answers(begin: Begin) -> None:
     busy = begin()
-    many = MOST_ELEMENTS // 2 + 1
+    many = MAX_ELEMENTS // 2 + 1
     frame = struct.pack(">hhih", ApiKey.LIST_OFFSETS, 1, 9, -1) + struct.pack(">i", -1)
     body = struct.pack(">ih", 1, 0) + struct.pack(">i", 2 * many) + bytes(12 * 2 * many)
     busy.one.send(busy.one.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest()))
@@ -714,7 +714,7 @@ def test_what_a_lost_connection_had_asked_for_is_done_to_its_end(begin: Begin) -
 
 def test_a_long_request_that_fails_once_its_connection_is_lost_harms_nobody(begin: Begin) -> None:
     busy = begin(partitions=2)
-    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), has_answer=False))
+    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MANY, acks=0), expects_response=False))
     busy.one.session.lost()
     for _ in range(1000):
         busy.turn()

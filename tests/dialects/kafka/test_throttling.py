@@ -4,7 +4,7 @@ import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import FETCH, MIN_PURGE_SIZE, MUTATIONS, PRODUCE, Buckets
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Peer
@@ -32,7 +32,7 @@ def connect(bench):
 
 
 def set_quota(bench, key, value, entity=None):
-    at_once(
+    run_to_completion(
         bench.broker.administration.alter_client_quotas([QuotaAlteration(entity or {"user": None}, [(key, value)])])
     )
 

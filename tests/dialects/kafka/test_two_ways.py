@@ -53,7 +53,7 @@ class Side:
         else:
             named = TopicProduceData(name=topic, partition_data=data)
         request = ProduceRequest(acks=acks, timeout_ms=5, topic_data=[named])
-        return self.talk.frame(ApiKey.PRODUCE, version, request, has_answer=acks != 0)
+        return self.talk.frame(ApiKey.PRODUCE, version, request, expects_response=acks != 0)
 
     def rows(self) -> list[tuple[Any, ...]]:
         """What was answered since the last call, without ids, which differ from side to side."""

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
 from ottla.records.builder import BatchBuilder
@@ -145,7 +145,7 @@ def test_a_mistake_is_met_with_an_error_and_the_end(run: Any) -> None:
 
 def test_nobody_writes_to_the_brokers_own_topics(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
-        at_once(running.broker.metadata.create_internal_topic("__consumer_offsets"))
+        run_to_completion(running.broker.metadata.create_internal_topic("__consumer_offsets"))
         assert error_code(await ask(running, f"0001 {INTERNAL} 00000000 00000001 00000001 78")) == 42
 
     run(test)

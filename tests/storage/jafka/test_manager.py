@@ -184,11 +184,11 @@ def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp
 def test_the_copy_of_a_deleted_log_goes_with_it(tmp_path: Path) -> None:
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())
-    copy = manager.formats.jafka.beside(TP, 0)
+    copy = manager.formats.jafka.mirror_of(TP, 0)
     copy.append(message(b"old"), 1, 1)
     manager.delete(TP)
     manager.create(TP, TOPIC_ID, LogConfig())
-    assert manager.formats.jafka.beside(TP, 0).end == 0
+    assert manager.formats.jafka.mirror_of(TP, 0).end == 0
     manager.close()
 
 
@@ -199,7 +199,7 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
     manager.directory_admin.move_to_directory(TP, str(here))
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(), leader_epoch=0)
-    manager.formats.jafka.beside(TP, 0)
+    manager.formats.jafka.mirror_of(TP, 0)
     with pytest.raises(KafkaStorageError, match="cannot be moved"):
         manager.directory_admin.move_to_directory(TP, str(there))
     other = TopicPartition("other", 0)
@@ -208,10 +208,10 @@ def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
     manager.begin_append(other, make_batch(), leader_epoch=0)
     manager.directory_admin.move_to_directory(other, str(there))
     with pytest.raises(KafkaStorageError, match="is moving"):
-        manager.formats.jafka.beside(other, 0)
+        manager.formats.jafka.mirror_of(other, 0)
     for _ in range(20):
         kept.advance(0.1)
-    assert manager.formats.jafka.beside(other, 0).end == 0
+    assert manager.formats.jafka.mirror_of(other, 0).end == 0
     manager.close()
 
 

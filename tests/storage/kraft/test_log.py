@@ -563,11 +563,11 @@ def test_a_reserve_on_the_disk_is_kept_ahead_of_the_log(tmp_path: Path) -> None:
     disk = SmallDisk(1000)
     manager, log = start(tmp_path, filesystem=disk)
     log.become_leader()
-    assert log.has_room()
+    assert log.has_space()
     while disk.free_blocks:
         disk.take(str(tmp_path / f"ballast-{disk.free_blocks}"), 4096)
     asked = 0
-    while log.has_room():
+    while log.has_space():
         append(log, bytes(1000))
         asked += 1000
     left = 0
@@ -579,10 +579,10 @@ def test_a_reserve_on_the_disk_is_kept_ahead_of_the_log(tmp_path: Path) -> None:
     assert left > RESERVE_BYTES // 4
     disk.remove(str(tmp_path / "ballast-1"))
     append(log, b"one more block")
-    assert not log.has_room()
+    assert not log.has_space()
     for number in range(2, 100):
         disk.remove(str(tmp_path / f"ballast-{number}"))
-    assert log.has_room()
+    assert log.has_space()
     assert loaded(log)[-1] == b"one more block"
     manager.close()
 

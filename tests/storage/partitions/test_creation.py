@@ -14,11 +14,11 @@ from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.manager import LogManager
-from ottla.storage.partitions.creation import AT_ONCE, SLICE_SECONDS
+from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
 from ottla.testing.clock import ManualClock
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager, start_manager, take_bytes
 
-MANY = AT_ONCE + 20
+MANY = MAX_INLINE_CREATIONS + 20
 MAKING_SECONDS = SLICE_SECONDS / 4
 
 
@@ -75,11 +75,11 @@ def bench(tmp_path: Path) -> Bench:
 
 def test_many_directories_are_made_in_turns(bench: Bench) -> None:
     bench.create()
-    assert bench.made() == AT_ONCE
+    assert bench.made() == MAX_INLINE_CREATIONS
     assert set(bench.manager.partitions()) == {partition(number) for number in range(MANY)}
 
     bench.turn()
-    assert bench.made() == AT_ONCE + SLICE_SECONDS // MAKING_SECONDS
+    assert bench.made() == MAX_INLINE_CREATIONS + SLICE_SECONDS // MAKING_SECONDS
     while bench.offload.callbacks:
         bench.turn()
     assert bench.made() == MANY

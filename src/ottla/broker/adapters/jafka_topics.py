@@ -63,7 +63,7 @@ class ByteLogs(Protocol):
     def of_topic(self, partition: TopicPartition) -> ByteLog:
         """Return the log of a partition whose topic is in Jafka's format."""
 
-    def beside(self, partition: TopicPartition, kafka_offset: int) -> ByteLog:
+    def mirror_of(self, partition: TopicPartition, kafka_offset: int) -> ByteLog:
         """Return the mirror of a partition in Kafka's format. A new one starts at `kafka_offset`."""
 
 
@@ -280,7 +280,7 @@ class JafkaTopics:
         if partition.config.is_jafka:
             return self._logs.of_topic(partition.topic_partition)
         offsets = partition.offsets()
-        log = self._logs.beside(partition.topic_partition, offsets.log_start_offset)
+        log = self._logs.mirror_of(partition.topic_partition, offsets.log_start_offset)
         log.next_kafka_offset = min(log.next_kafka_offset, offsets.log_end_offset)
         self._catch_up(partition, log)
         return log

@@ -54,7 +54,7 @@ class ValueFetch:
         """The number of values found before the wait."""
         self._collect()
 
-    def hurry(self) -> None:
+    def finish_now(self) -> None:
         """Complete now with the available values."""
         self._deadline = 0.0
         if self._waiting is not None:

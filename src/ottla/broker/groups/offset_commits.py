@@ -39,7 +39,7 @@ from ottla.protocol.internal.framing import CoordinatorRecord
 _log = logging.getLogger(__name__)
 
 MINUTE_MS: Final = 60_000
-RECORDS_AT_ONCE: Final = 5_000
+RECORDS_PER_BATCH: Final = 5_000
 """The most tombstones per batch during cleanup."""
 
 Outcomes = list[KafkaError | None]
@@ -201,8 +201,8 @@ class OffsetCommits:
 
     def _commit_cleanup(self, records: Sequence[CoordinatorRecord]) -> None:
         try:
-            for start in range(0, len(records), RECORDS_AT_ONCE):
-                self._shard.commit(records[start : start + RECORDS_AT_ONCE])
+            for start in range(0, len(records), RECORDS_PER_BATCH):
+                self._shard.commit(records[start : start + RECORDS_PER_BATCH])
         except KafkaError:
             _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.log)})
 

@@ -33,7 +33,7 @@ from ottla.broker.metadata.registration import (
 )
 from ottla.broker.metadata.state import MetadataState, TopicChanges
 from ottla.broker.read_only import refuse_change
-from ottla.broker.runtime.time_slices import Steps, at_once
+from ottla.broker.runtime.time_slices import Steps, run_to_completion
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
 from ottla.config.resource_type import ResourceType
@@ -53,10 +53,10 @@ if TYPE_CHECKING:
 
 MANY_PARTITIONS: Final = 128
 """A CreateTopics with more partitions plus topics is split, because creating their directories is slow."""
-PARTITIONS_AT_ONCE: Final = 16
+PARTITIONS_PER_BATCH: Final = 16
 """Partitions per batch of a split request, unless one topic has more."""
 TOPICS_PER_STEP: Final = 256
-TOPICS_AT_ONCE: Final = 8
+DELETIONS_PER_BATCH: Final = 8
 """Topics per batch of a large DeleteTopics."""
 
 
@@ -178,7 +178,7 @@ class MetadataController(ABC):
         results: dict[str, CreatedTopic | KafkaError] = {}
         ticket: Ticket | None = None
         chunk: list[NewTopic] = []
-        left = PARTITIONS_AT_ONCE
+        left = PARTITIONS_PER_BATCH
         valid = [topic for topic in topics if errors[topic.name] is None]
         companions = {topic.name for topic in valid}
         for number, topic in enumerate(valid, 1):
@@ -196,7 +196,7 @@ class MetadataController(ABC):
             else:
                 results.update(committed.result)
                 ticket = committed.ticket or ticket
-            chunk, left = [], PARTITIONS_AT_ONCE
+            chunk, left = [], PARTITIONS_PER_BATCH
             yield
         return Committed({name: error or results[name] for name, error in errors.items()}, ticket)
 
@@ -257,13 +257,13 @@ class MetadataController(ABC):
         """
         from ottla.broker.metadata.delete_topics import DeletedTopic, decide_delete_topics, decide_each, deduplicate
 
-        if len(references) <= TOPICS_AT_ONCE:
+        if len(references) <= DELETIONS_PER_BATCH:
             return (yield from self.change(partial(decide_delete_topics, self._state, references)))
         requested = yield from deduplicate(self._state, references)
         results: list[DeletedTopic] = []
         ticket: Ticket | None = None
-        for start in range(0, len(requested), TOPICS_AT_ONCE):
-            chunk = requested[start : start + TOPICS_AT_ONCE]
+        for start in range(0, len(requested), DELETIONS_PER_BATCH):
+            chunk = requested[start : start + DELETIONS_PER_BATCH]
             try:
                 committed = yield from self.change(partial(decide_each, self._state, chunk))
             except KafkaError as error:
@@ -340,20 +340,20 @@ class MetadataController(ABC):
     def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> Committed[CreateTopicsResults]:
-        return self._at_once(self.create_topics_in_steps(topics, validate_only=validate_only))
+        return self._run_now(self.create_topics_in_steps(topics, validate_only=validate_only))
 
     def delete_topics(self, references: Sequence[TopicReference]) -> Committed[list[DeletedTopic]]:
-        return self._at_once(self.delete_topics_in_steps(references))
+        return self._run_now(self.delete_topics_in_steps(references))
 
     def create_partitions(
         self, topics: Sequence[GrownTopic], *, validate_only: bool = False
     ) -> Committed[CreatePartitionsResults]:
-        return self._at_once(self.create_partitions_in_steps(topics, validate_only=validate_only))
+        return self._run_now(self.create_partitions_in_steps(topics, validate_only=validate_only))
 
     def alter_configs(
         self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
     ) -> Committed[AlterConfigsResults]:
-        return self._at_once(self.alter_configs_in_steps(alterations, validate_only=validate_only))
+        return self._run_now(self.alter_configs_in_steps(alterations, validate_only=validate_only))
 
     def assign_directory(self, partition: TopicPartition, directory_id: bytes) -> Committed[None]:
         """Record that a log moved to another log directory. Raises `KafkaStorageError`."""
@@ -363,11 +363,11 @@ class MetadataController(ABC):
 
     def commit(self, decision: Decision[ResultT]) -> Committed[ResultT]:
         """Store and replay a decision that was made on the current `view`. Raises as `change`."""
-        return self._at_once(self.change(lambda: decision))
+        return self._run_now(self.change(lambda: decision))
 
-    def _at_once(self, steps: Steps[Committed[ResultT]]) -> Committed[ResultT]:
+    def _run_now(self, steps: Steps[Committed[ResultT]]) -> Committed[ResultT]:
         assert not self._state.is_clustered, "changes in a cluster wait, so they must run as steps"
-        return at_once(steps)
+        return run_to_completion(steps)
 
     # -- replay --
 

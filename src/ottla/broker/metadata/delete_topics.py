@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.records import MetadataRecord, RemoveTopicRecord
-from ottla.broker.runtime.time_slices import Steps, at_once
+from ottla.broker.runtime.time_slices import Steps, run_to_completion
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, TopicId, format_uuid
 
@@ -36,7 +36,7 @@ class DeletedTopic(NamedTuple):
 
 def decide_delete_topics(view: MetadataView, references: Sequence[TopicReference]) -> Decision[list[DeletedTopic]]:
     """Return the records and one result per topic. A topic listed twice, by name or id, is not deleted."""
-    return decide_each(view, at_once(deduplicate(view, references)))
+    return decide_each(view, run_to_completion(deduplicate(view, references)))
 
 
 def decide_each(view: MetadataView, requested: Iterable[NamedTopic]) -> Decision[list[DeletedTopic]]:

@@ -65,7 +65,7 @@ class MetadataStore(StateStore, Protocol):
     @property
     def record_bytes_since_snapshot(self) -> int: ...
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Return False if only the disk space reserved for deletions and config changes is left."""
 
     def become_leader(self) -> int:
@@ -160,7 +160,7 @@ class LocalController(MetadataController):
         return self._append(leadership_records(topic_id, recorded, self._identity.node_id), needs_space=True)
 
     def _append(self, records: Sequence[MetadataRecord], *, needs_space: bool = False) -> Ticket:
-        if needs_space and not self._store.has_room():
+        if needs_space and not self._store.has_space():
             raise KafkaStorageError("The disk is full: only topic deletions and config changes are accepted.")
         version = self._state.metadata_version
         values = [encode_record(record, version) for record in records]

@@ -19,7 +19,7 @@ from weakref import WeakSet
 
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.lease import Lease
-from ottla.broker.runtime.time_slices import Steps, TimeSlices, at_once
+from ottla.broker.runtime.time_slices import Steps, TimeSlices, run_to_completion
 from ottla.broker.runtime.waiting import Promise
 from ottla.clock import Clock, Timers
 from ottla.engine import CoordinatorStore, Shard, StateBatch, StateRecord, Ticket
@@ -255,7 +255,7 @@ class ShardSet(Generic[StateT]):
         self.open(len(epochs))
         with _collector_paused():
             for partition, epoch in enumerate(epochs):
-                at_once(self._load(self._open_log(partition, epoch), is_takeover=False))
+                run_to_completion(self._load(self._open_log(partition, epoch), is_takeover=False))
 
     def _open_log(self, partition: int, epoch: int) -> ShardLog:
         log = ShardLog(Shard(self.topic, partition), epoch, self._services, partial(self.unload, partition))

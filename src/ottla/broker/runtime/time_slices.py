@@ -33,7 +33,7 @@ callback that resumes the steps. (The yield type is `Any` because mypy allows no
 """
 
 
-def at_once(steps: Steps[T]) -> T:
+def run_to_completion(steps: Steps[T]) -> T:
     """Run steps to completion now. Only for work that is known to be short and never waits."""
     while True:
         try:

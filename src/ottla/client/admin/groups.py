@@ -326,12 +326,12 @@ class Groups:
             with suppress(GroupIdNotFound, UnsupportedVersion):
                 shared = await ShareGroups(self._cluster).offsets(group_id)
         committed |= {key: OffsetAndMetadata(start) for key, (start, _) in shared.items() if start is not None}
-        asked = sorted({*committed, *shared, *partitions})
+        requested = sorted({*committed, *shared, *partitions})
         beginnings, ends = (
-            await self._offsets_at(asked, EARLIEST_TIMESTAMP),
-            await self._offsets_at(asked, LATEST_TIMESTAMP),
+            await self._offsets_at(requested, EARLIEST_TIMESTAMP),
+            await self._offsets_at(requested, LATEST_TIMESTAMP),
         )
-        rows = [_lag(partition, committed.get(partition), beginnings, ends) for partition in asked]
+        rows = [_lag(partition, committed.get(partition), beginnings, ends) for partition in requested]
         return [_without_finished(row, shared.get(row.partition)) for row in rows]
 
     async def _offsets_at(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:

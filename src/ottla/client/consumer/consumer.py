@@ -459,9 +459,9 @@ class Consumer:
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
     async def _offsets_at(self, partitions: Iterable[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
-        asked = dict.fromkeys(partitions, timestamp_ms)
-        await self._know_topics(asked)
-        results = _or_raise(await list_offsets(self._cluster, asked, self._settings.isolation_level))
+        requested = dict.fromkeys(partitions, timestamp_ms)
+        await self._know_topics(requested)
+        results = _or_raise(await list_offsets(self._cluster, requested, self._settings.isolation_level))
         return {partition: result.offset for partition, result in results.items()}
 
     async def _know_topics(self, partitions: Iterable[TopicPartition]) -> None:

@@ -103,7 +103,7 @@ class OffsetFetcher:
     async def find_positions(self) -> None:
         """Find leaders, ask for the offsets of partitions that have no position, and validate those that have one."""
         states = self._subscription.without_position()
-        asked = {state.partition: state.seek_count for state in states}
+        requested = {state.partition: state.seek_count for state in states}
         timestamps = {state.partition: state.reset_timestamp_ms or 0 for state in states}
         try:
             topics = {state.partition.topic for state in self._subscription.states.values()}
@@ -112,7 +112,7 @@ class OffsetFetcher:
                 await self._cluster.refresh()
             results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY)
             for state in states:
-                if state.seek_count == asked[state.partition]:
+                if state.seek_count == requested[state.partition]:
                     self._apply_position(state, results[state.partition], timestamps[state.partition])
             await self._validate()
             for state in self._subscription.states.values():
@@ -122,11 +122,13 @@ class OffsetFetcher:
             for state in self._subscription.states.values():
                 self._errors.fail(state, error)
 
-    def _apply_position(self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, asked_ms: int) -> None:
+    def _apply_position(
+        self, state: PartitionState, result: OffsetAndTimestamp | KafkaError, requested_ms: int
+    ) -> None:
         if isinstance(result, KafkaError):
             self._errors.take(state, result)
         elif result.offset < 0:  # no record is late enough
-            assert asked_ms != LATEST_TIMESTAMP
+            assert requested_ms != LATEST_TIMESTAMP
             state.seek_to_time(LATEST_TIMESTAMP)
         else:
             state.seek(result.offset)
@@ -139,12 +141,12 @@ class OffsetFetcher:
             for state in self._subscription.states.values()
             if self._cluster.leader_of(state.partition) is not None and state.is_drained and self.must_validate(state)
         ]
-        asked = {
+        requested = {
             state.partition: (state.seek_count, self._cluster.leader_epoch_of(state.partition)) for state in states
         }
         ends = await find_epoch_ends(self._cluster, {state.partition: state.position_epoch for state in states})
         for state in states:
-            seek_count, leader_epoch = asked[state.partition]
+            seek_count, leader_epoch = requested[state.partition]
             if state.seek_count == seek_count:
                 self._apply_epoch_end(state, ends[state.partition], leader_epoch)
 

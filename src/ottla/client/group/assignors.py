@@ -53,15 +53,15 @@ def assign_round_robin(members: Members, topics: PartitionCounts) -> Assignment:
     """Assign the sorted partitions in turn, skipping members that do not subscribe to the topic."""
     assigned: Assignment = {member_id: [] for member_id in members}
     ordered = sorted(members, key=lambda member_id: _order(member_id, members[member_id]))
-    turn = 0
+    cursor = 0
     for topic in sorted(topics):
         if not _subscribers(members, topic):
             continue
         for partition in range(topics[topic]):
-            while topic not in members[ordered[turn % len(ordered)]].topics:
-                turn += 1
-            assigned[ordered[turn % len(ordered)]].append(TopicPartition(topic, partition))
-            turn += 1
+            while topic not in members[ordered[cursor % len(ordered)]].topics:
+                cursor += 1
+            assigned[ordered[cursor % len(ordered)]].append(TopicPartition(topic, partition))
+            cursor += 1
     return assigned
 
 

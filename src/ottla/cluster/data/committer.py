@@ -64,7 +64,7 @@ class Committer:
         self._dirty_bytes = 0
         self._urgent: dict[LedPartition, None] = {}
         self._uploading: Counter[LedPartition] = Counter()
-        self._turns: deque[asyncio.Event] = deque()
+        self._commit_queue: deque[asyncio.Event] = deque()
         """One event per uncommitted object, which is set when it is the oldest."""
         self._inline_wanted = asyncio.Event()
         self._upload_wanted = asyncio.Event()
@@ -138,8 +138,8 @@ class Committer:
                 self._start_upload()
 
     def _is_upload_due(self) -> bool:
-        is_full = self._dirty_bytes >= (OBJECT_BYTES if self._turns else IDLE_OBJECT_BYTES)
-        return (is_full or self._has_lingered) and len(self._turns) < MAX_UPLOADS
+        is_full = self._dirty_bytes >= (OBJECT_BYTES if self._commit_queue else IDLE_OBJECT_BYTES)
+        return (is_full or self._has_lingered) and len(self._commit_queue) < MAX_UPLOADS
 
     def _start_upload(self) -> None:
         chosen: list[LedPartition] = []
@@ -151,19 +151,19 @@ class Committer:
             total_bytes += size_bytes
         flush = self._take(chosen)
         self._uploading.update(chosen)
-        self._turns.append(asyncio.Event())
-        self._turns[0].set()
-        self._tasks.spawn(self._flush_object(flush, self._turns[-1]))
+        self._commit_queue.append(asyncio.Event())
+        self._commit_queue[0].set()
+        self._tasks.spawn(self._flush_object(flush, self._commit_queue[-1]))
 
-    async def _flush_object(self, flush: _Flush, turn: asyncio.Event) -> None:
+    async def _flush_object(self, flush: _Flush, may_commit: asyncio.Event) -> None:
         with self._writer.new_object() as key:
             await self._upload(key, flush.payload)
             flush.payload = b""
-            await turn.wait()
+            await may_commit.wait()
             await self._writer.append(flush.directory, key, None)
-        self._turns.popleft()
-        if self._turns:
-            self._turns[0].set()
+        self._commit_queue.popleft()
+        if self._commit_queue:
+            self._commit_queue[0].set()
         self._uploading -= Counter(flush.ends.keys())
         self._inline_wanted.set()
         self._upload_wanted.set()

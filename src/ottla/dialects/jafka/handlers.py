@@ -46,7 +46,7 @@ REFUSED: Final = -1
 class JafkaHandlers:
     """Handles requests. `is_password` authorizes a DELETE, and `random_below` chooses a partition."""
 
-    __slots__ = ("_is_password", "_max_answer_bytes", "_random_below", "topics")
+    __slots__ = ("_is_password", "_max_response_bytes", "_random_below", "topics")
 
     def __init__(
         self,
@@ -54,12 +54,12 @@ class JafkaHandlers:
         *,
         is_password: Callable[[str], bool],
         random_below: Callable[[int], int],
-        max_answer_bytes: int,
+        max_response_bytes: int,
     ) -> None:
         self.topics = topics
         self._is_password = is_password
         self._random_below = random_below
-        self._max_answer_bytes = max_answer_bytes
+        self._max_response_bytes = max_response_bytes
 
     def handle(self, request: Request, host: str) -> Steps[bytes | None]:
         """Return a request's response, or None if it has none.
@@ -69,7 +69,7 @@ class JafkaHandlers:
         if isinstance(request, Produce):
             yield from self.produce(request, host)
         elif isinstance(request, Fetch):
-            return (yield from self._fetch(request, host, self._max_answer_bytes))
+            return (yield from self._fetch(request, host, self._max_response_bytes))
         elif isinstance(request, MultiProduce):
             for produce in request.produces:
                 yield from self.produce(produce, host)
@@ -119,7 +119,7 @@ class JafkaHandlers:
     def _multi_fetch(self, requests: Sequence[Fetch], host: str) -> Steps[bytes]:
         """Run fetches in order, within one shared response size limit."""
         responses: list[bytes] = []
-        left_bytes = self._max_answer_bytes
+        left_bytes = self._max_response_bytes
         for request in requests:
             responses.append((yield from self._fetch(request, host, left_bytes)))
             left_bytes = max(0, left_bytes - len(responses[-1]))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, cast
 
-from ottla.broker.runtime.time_slices import Steps, at_once
+from ottla.broker.runtime.time_slices import Steps, run_to_completion
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
@@ -105,7 +105,7 @@ def error_response(request: Message, version: int, error: KafkaError) -> Message
     Raises:
         CloseConnection: For Produce with acks=0, which has no other way to report an error.
     """
-    return at_once(error_response_in_steps(request, version, error))
+    return run_to_completion(error_response_in_steps(request, version, error))
 
 
 def error_response_in_steps(request: Message, version: int, error: KafkaError) -> Steps[Message]:

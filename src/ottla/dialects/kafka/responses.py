@@ -96,12 +96,12 @@ class RequestContext:
 class DeferredResponse:
     """A response that the handler completes later. The session listens for it."""
 
-    __slots__ = ("_on_complete", "cancel", "frame", "hurry", "is_complete", "response", "steps")
+    __slots__ = ("_on_complete", "cancel", "finish_now", "frame", "is_complete", "response", "steps")
 
     def __init__(self) -> None:
         self.cancel: Callable[[], None] | None = None
         """Called when the connection is lost first."""
-        self.hurry: Callable[[], None] | None = None
+        self.finish_now: Callable[[], None] | None = None
         """Called at shutdown, to complete the response with what is available."""
         self.is_complete = False
         self.response: Message | None = None
@@ -118,7 +118,7 @@ class DeferredResponse:
         if self._on_complete is not None:
             self._on_complete()
 
-    def go_on(self, steps: Steps[Settled]) -> None:
+    def continue_with(self, steps: Steps[Settled]) -> None:
         """End the wait and build the response in steps. Only for a deferred response that `Steps` returned."""
         self.steps = steps
         self.complete(None)

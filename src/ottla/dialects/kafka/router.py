@@ -123,8 +123,8 @@ class Router:
         self.admission = admission or Admission()
         self.pipelined: Container[ApiKey] = PIPELINED
         announced = sorted({*HANDLERS, ApiKey.API_VERSIONS} - UNANNOUNCED)
-        answer_versions = api_versions.handler_for([_announced(key) for key in announced])
-        self.known: dict[int, Route] = {ApiKey.API_VERSIONS: _route(ApiKey.API_VERSIONS, answer_versions)}
+        handle_versions = api_versions.handler_for([_announced(key) for key in announced])
+        self.known: dict[int, Route] = {ApiKey.API_VERSIONS: _route(ApiKey.API_VERSIONS, handle_versions)}
         """The routes whose handlers have been imported."""
         self.unsupported_version: ApiVersionsResponse = api_versions.unsupported_version()
 

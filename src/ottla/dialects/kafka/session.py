@@ -43,13 +43,13 @@ GENERAL_COST: Final = 8
 """The approximate cost of a request on the general path, in fast-path requests."""
 CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
 """Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
-AT_ONCE_ELEMENTS: Final = 256
+MAX_INLINE_ELEMENTS: Final = 256
 """A request with more array elements in total is processed in steps."""
-AT_ONCE_FETCH_ELEMENTS: Final = 4096
+MAX_INLINE_FETCH_ELEMENTS: Final = 4096
 """The same for Fetch, whose flat codec is faster and whose reads are split into steps regardless."""
-AT_ONCE_BYTES: Final = 1024 * 1024
+MAX_INLINE_BYTES: Final = 1024 * 1024
 """A larger request is processed in steps. This is the default max.request.size of Kafka's producer."""
-MOST_ELEMENTS: Final = 1_000_000
+MAX_ELEMENTS: Final = 1_000_000
 """The limit on array elements in one request: each takes a few hundred bytes while it is handled."""
 
 _FETCH: Final = int(ApiKey.FETCH)
@@ -144,8 +144,8 @@ class KafkaSession:
         self._is_finishing = True
         for slot in list(self._slots):
             slot.exchange.delay_seconds = 0.0
-            if slot.deferred.hurry is not None and not slot.deferred.is_complete:
-                slot.deferred.hurry()
+            if slot.deferred.finish_now is not None and not slot.deferred.is_complete:
+                slot.deferred.finish_now()
         if self._delay is not None:
             self._settle()
         self._maybe_close()
@@ -299,12 +299,12 @@ class KafkaSession:
         context.client_id = header.client_id
         context.is_long = False
         exchange = Exchange(context, header, len(frame))
-        if len(frame) > AT_ONCE_BYTES:
+        if len(frame) > MAX_INLINE_BYTES:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
-        at_once = AT_ONCE_FETCH_ELEMENTS if header.api_key == _FETCH else AT_ONCE_ELEMENTS
+        inline_limit = MAX_INLINE_FETCH_ELEMENTS if header.api_key == _FETCH else MAX_INLINE_ELEMENTS
         try:
-            request = decode(route.request, header.api_version, frame, body_at, at_once)
+            request = decode(route.request, header.api_version, frame, body_at, inline_limit)
         except TooManyElements:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
@@ -363,7 +363,7 @@ class KafkaSession:
         return deferred
 
     def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
-        request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MOST_ELEMENTS)
+        request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MAX_ELEMENTS)
         self._context.is_long = True
         result = self._dispatch(exchange, route, request)
         if isinstance(result, Generator):
@@ -409,10 +409,10 @@ class KafkaSession:
     def _wait_for(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
         """The steps ended in a deferred response."""
         self._is_exclusive = not route.is_pipelined
-        slot.cancel, slot.hurry = result.cancel, result.hurry
+        slot.cancel, slot.finish_now = result.cancel, result.finish_now
         result.listen(partial(self._after_wait, exchange, route, result, slot))
-        if self._is_finishing and slot.hurry is not None:
-            slot.hurry()
+        if self._is_finishing and slot.finish_now is not None:
+            slot.finish_now()
         elif not self._is_exclusive:
             self._advance()
 
@@ -421,7 +421,7 @@ class KafkaSession:
             slot.complete(result.response)
             return
         self._work = slot
-        slot.cancel = slot.hurry = None
+        slot.cancel = slot.finish_now = None
         steps = self._remaining_steps(exchange, result.steps)
         self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
 

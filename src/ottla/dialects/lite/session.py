@@ -18,7 +18,7 @@ from ottla.dialects.lite.handlers import handle
 from ottla.dialects.session import Channel, Peer
 from ottla.errors import KafkaError
 
-PIECES_AT_ONCE: Final = 16
+MAX_INLINE_PIECES: Final = 16
 """Reads before the time slice is checked; enough for any small request."""
 LARGE_PIECE_BYTES: Final = 512
 """A read counts once more for each this many bytes, because it may hold many values."""
@@ -78,7 +78,7 @@ class LiteSession:
                 self._channel.resume_reading()
                 break
             pieces += 1 + self._needed // LARGE_PIECE_BYTES
-            if pieces > PIECES_AT_ONCE and time_slices.is_over():
+            if pieces > MAX_INLINE_PIECES and time_slices.is_over():
                 time_slices.wait(self.resume)
                 self._channel.pause_reading()  # defer EOF until the buffered requests are handled
                 break
@@ -100,7 +100,7 @@ class LiteSession:
     def finish(self) -> None:
         self._is_last = True
         if self._fetch is not None:
-            self._fetch.hurry()
+            self._fetch.finish_now()
         elif not self._is_busy:
             self._end()
 

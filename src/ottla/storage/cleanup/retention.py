@@ -44,7 +44,7 @@ from ottla.storage.log.segment import (
 
 _log = logging.getLogger(__name__)
 
-_LOGS_AT_ONCE: Final = 50
+_LOGS_PER_STEP: Final = 50
 _TIME_ENTRY: Final = struct.Struct(">qi")
 
 
@@ -177,7 +177,7 @@ class RetentionManager:
         if not self.is_running:
             self._queue.clear()
             return
-        batch = [self._queue.popleft() for _ in range(min(_LOGS_AT_ONCE, len(self._queue)))]
+        batch = [self._queue.popleft() for _ in range(min(_LOGS_PER_STEP, len(self._queue)))]
         scans: list[_Scan] = []
         self._background.submit(partial(self._scan, batch, scans), partial(self._apply_all, scans))
 

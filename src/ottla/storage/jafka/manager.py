@@ -102,7 +102,7 @@ class JafkaLogs:
             self._topic_logs[partition] = log
         return log
 
-    def beside(self, partition: TopicPartition, kafka_offset: int) -> JafkaMirror:
+    def mirror_of(self, partition: TopicPartition, kafka_offset: int) -> JafkaMirror:
         """Return the mirror of a Kafka-format log. A new one starts at `kafka_offset`.
 
         Raises `UnknownTopicOrPartition`, `KafkaStorageError`.

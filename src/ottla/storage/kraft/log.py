@@ -337,10 +337,10 @@ class MetadataLog:
         self._last_timestamp_ms = self._clock.wall_ms()
         ticket = self._log.append(bytearray(batch), self._leader_epoch, AppendOrigin.RAFT_LEADER)
         if self._reserved_in is not None:
-            self.has_room()
+            self.has_space()
         return ticket
 
-    def has_room(self) -> bool:
+    def has_space(self) -> bool:
         """Preallocate space for the next records. Returns False if the disk is too full for that.
 
         The reserve lets topics be deleted on a full disk. There is none before the first call, or on file systems

@@ -14,7 +14,7 @@ from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry
 
-AT_ONCE: Final = 32
+MAX_INLINE_CREATIONS: Final = 32
 """The number of directories created synchronously."""
 SLICE_SECONDS: Final = 0.01
 
@@ -34,9 +34,9 @@ class DirectoryCreator:
 
     def begin(self, partition: TopicPartition) -> None:
         """Create a partition's directory now or queue it. Raises `OSError` only in the first case."""
-        if self._created < AT_ONCE:
+        if self._created < MAX_INLINE_CREATIONS:
             self._created += 1
-            if self._created == AT_ONCE:
+            if self._created == MAX_INLINE_CREATIONS:
                 self._context.offload.call_soon(self._run_slice)
             self._registry.ensure_created(partition)
         else:

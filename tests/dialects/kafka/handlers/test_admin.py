@@ -11,7 +11,7 @@ import pytest
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers import (
@@ -345,7 +345,9 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
     throttle = "replica.alter.log.dirs.io.max.bytes.per.second"
 
     def limit(broker: Broker, rate: int) -> None:
-        at_once(broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])]))
+        run_to_completion(
+            broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])])
+        )
 
     def ask(broker: Broker, path: Path, topic: str) -> int:
         asked = [AlterReplicaLogDir(path=str(path), topics=[AlterReplicaLogDirTopic(name=topic, partitions=[0])])]

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import (
     describe_cluster,
     describe_topic_partitions,
@@ -137,7 +137,7 @@ def test_the_cluster_is_told_with_its_only_broker(bench: Bench) -> None:
 
 def test_a_new_producer_waits_for_its_block_and_the_next_ones_do_not(bench: Bench) -> None:
     first = bench.ask(init_producer_id, InitProducerIdRequest(transactional_id=None), 4)
-    second = at_once(init_producer_id.handle(InitProducerIdRequest(transactional_id=None), bench.context(4)))
+    second = run_to_completion(init_producer_id.handle(InitProducerIdRequest(transactional_id=None), bench.context(4)))
     assert isinstance(second, InitProducerIdResponse), "it did not wait"
     assert (first.error_code, first.producer_id, first.producer_epoch) == (NONE, 0, 0)
     assert (second.producer_id, second.producer_epoch) == (1, 0)

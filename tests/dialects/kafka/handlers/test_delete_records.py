@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import delete_records
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from tests.dialects.kafka.handlers.harness import Bench
@@ -80,11 +80,11 @@ def test_one_partition(bench: Bench, topic: str, offset: int, low_watermark: int
 
 
 def test_records_of_the_brokers_own_topics_stay(bench: Bench) -> None:
-    at_once(bench.controller.auto_create_topics_in_steps(["__consumer_offsets"]))
+    run_to_completion(bench.controller.auto_create_topics_in_steps(["__consumer_offsets"]))
     assert delete(bench, ("__consumer_offsets", 0, 0)) == [("__consumer_offsets", 0, -1, INVALID_TOPIC)]
     assert delete(bench, ("__consumer_offsets", 99, 0)) == [("__consumer_offsets", 99, -1, UNKNOWN_TOPIC)]
 
 
 def test_a_change_of_policy_counts_at_once(bench: Bench) -> None:
-    at_once(bench.broker.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])]))
+    run_to_completion(bench.broker.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])]))
     assert delete(bench, ("compacted", 0, 2)) == [("compacted", 0, 2, NONE)]

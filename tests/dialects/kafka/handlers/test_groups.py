@@ -9,7 +9,7 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.metadata.update_features import FeatureUpdate
-from ottla.broker.runtime.time_slices import at_once
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import (
     consumer_group_describe,
     delete_groups,
@@ -24,7 +24,7 @@ from ottla.dialects.kafka.handlers import (
     offset_fetch,
     sync_group,
 )
-from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_AT_ONCE
+from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, Settled
 from ottla.errors import NotCoordinator
 from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
@@ -147,7 +147,7 @@ def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(be
 
 def test_a_cluster_without_consumer_groups_describes_none(bench: Bench) -> None:
     """Where `group.version` is 0, the answer is not that the group is unknown."""
-    at_once(bench.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)]))
+    run_to_completion(bench.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)]))
     request = ConsumerGroupDescribeRequest(group_ids=["g", ""])
     codes = [row.error_code for row in bench.ask(consumer_group_describe, request, 1).groups]
     assert codes == [UNSUPPORTED_VERSION, UNSUPPORTED_VERSION]
@@ -167,17 +167,17 @@ def test_what_is_wrong_with_a_partition_is_said_of_it_alone(bench: Bench) -> Non
 def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: Bench) -> None:
     """What keeps a later batch from being committed is said of its partitions; the earlier ones stand."""
     coordinate(bench)
-    request = committing(*([0] * OFFSETS_AT_ONCE), *([2] * 10), *([1] * OFFSETS_AT_ONCE), offset=7)
+    request = committing(*([0] * OFFSETS_PER_STEP), *([2] * 10), *([1] * OFFSETS_PER_STEP), offset=7)
     answer, yields = finish(offset_commit.handle(request, bench.context(9)))
-    assert yields > 2 * OFFSETS_AT_ONCE / ITEMS_PER_STEP
-    assert codes_of(answer) == [0] * OFFSETS_AT_ONCE + [3] * 10 + [0] * OFFSETS_AT_ONCE
+    assert yields > 2 * OFFSETS_PER_STEP / ITEMS_PER_STEP
+    assert codes_of(answer) == [0] * OFFSETS_PER_STEP + [3] * 10 + [0] * OFFSETS_PER_STEP
 
-    steps = offset_commit.handle(committing(*([0] * OFFSETS_AT_ONCE), *([1] * 5), offset=9), bench.context(9))
+    steps = offset_commit.handle(committing(*([0] * OFFSETS_PER_STEP), *([1] * 5), offset=9), bench.context(9))
     while bench.broker.groups.committed_offsets("g")["t"][0].offset != 9:
         next(steps)
     bench.broker.groups.shards.close()
     answer, _ = finish(steps)
-    assert codes_of(answer) == [0] * OFFSETS_AT_ONCE + [NotCoordinator.code] * 5
+    assert codes_of(answer) == [0] * OFFSETS_PER_STEP + [NotCoordinator.code] * 5
 
 
 def codes_of(answer: Settled) -> list[int]:
@@ -234,8 +234,8 @@ def test_asking_for_no_group_is_answered_with_none(bench: Bench) -> None:
 def test_who_waits_is_sent_away_when_the_server_stops(bench: Bench) -> None:
     coordinate(bench)
     answer = join_group.handle(joining(group_instance_id="i"), bench.context(5))
-    assert answer.hurry is not None
-    answer.hurry()
+    assert answer.finish_now is not None
+    answer.finish_now()
     assert isinstance(answer.response, JoinGroupResponse)
     assert answer.response.error_code == NOT_COORDINATOR
     bench.broker.groups.shards.close()  # an answer that comes now has nowhere to go

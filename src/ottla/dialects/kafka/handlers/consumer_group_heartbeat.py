@@ -35,7 +35,7 @@ def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> D
     if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, one) for one in request.subscribed_topic_names or ()):
         deferred.complete(ConsumerGroupHeartbeatResponse(error_code=TopicAuthorizationFailed.code))
         return deferred
-    deferred.hurry = lambda: deferred.complete(_response(NotCoordinator()))
+    deferred.finish_now = lambda: deferred.complete(_response(NotCoordinator()))
     context.broker.groups.consumer_heartbeat(
         _heartbeat(request, context), lambda outcome: complete_once(deferred, _response(outcome))
     )

@@ -136,14 +136,14 @@ class _Fetch:
 
     def _defer(self, waiting: Waiting[FetchPlan]) -> DeferredResponse:
         self._deferred.cancel = waiting.cancel
-        self._deferred.hurry = waiting.finish_now
+        self._deferred.finish_now = waiting.finish_now
         return self._deferred
 
     def _complete(self, reads: list[PartitionRead]) -> None:
         self._deferred.complete(self._respond(reads))
 
     def _resume(self) -> None:
-        self._deferred.go_on(self._complete_in_steps())
+        self._deferred.continue_with(self._complete_in_steps())
 
     def _complete_in_steps(self) -> Steps[Settled]:
         reads = yield from self._broker.read_in_steps(self._plan)

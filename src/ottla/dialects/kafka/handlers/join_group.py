@@ -19,7 +19,7 @@ SKIP_ASSIGNMENT_FROM_VERSION: Final = 9
 def handle(request: JoinGroupRequest, context: RequestContext) -> DeferredResponse:
     version = context.api_version
     deferred = DeferredResponse()
-    deferred.hurry = lambda: deferred.complete(
+    deferred.finish_now = lambda: deferred.complete(
         _response(JoinOutcome(member_id=request.member_id, error=NotCoordinator()), version)
     )
     context.broker.groups.join(

@@ -37,7 +37,7 @@ from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPart
 MEMBER_EPOCHS_FROM_VERSION: Final = 9
 TOPIC_IDS_FROM_VERSION: Final = 10
 NO_RETENTION: Final = -1
-OFFSETS_AT_ONCE: Final = 2000
+OFFSETS_PER_STEP: Final = 2000
 """The most offsets in one record batch. Each offset has its own result in any case."""
 
 
@@ -57,8 +57,8 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Settl
     expire_timestamp_ms = NO_EXPIRY
     if request.retention_time_ms != NO_RETENTION:
         expire_timestamp_ms = context.broker.clock.wall_ms() + request.retention_time_ms
-    for start in range(0, len(commit.offsets), OFFSETS_AT_ONCE):
-        end = start + OFFSETS_AT_ONCE
+    for start in range(0, len(commit.offsets), OFFSETS_PER_STEP):
+        end = start + OFFSETS_PER_STEP
         reply = partial(commit.fill, start)
         try:
             context.broker.groups.commit_offsets(

@@ -101,7 +101,7 @@ class _Fetch:
             result.error_code = error.code
         self._waits_for -= 1
         if not self._waits_for:
-            self.deferred.go_on(self._response())
+            self.deferred.continue_with(self._response())
 
     def _response(self) -> Steps[OffsetFetchResponse]:
         if self._version >= SEVERAL_GROUPS_FROM_VERSION:

@@ -61,7 +61,7 @@ def fetch(request: ShareFetchRequest, context: RequestContext) -> Settled:
         is_strict=request.share_acquire_mode == RECORD_LIMIT_MODE,
     )
     work = ShareFetch(context.broker.shares, session, demand, partial(_resolve, context))
-    deferred.cancel = deferred.hurry = work.stop
+    deferred.cancel = deferred.finish_now = work.stop
     context.broker.time_slices.run(
         _fetch(request, context, session, work),
         deferred.complete,
@@ -128,7 +128,7 @@ def _after_wait(request: ShareFetchRequest, context: RequestContext, response: S
         deferred.complete(response)
 
     timer = broker.timers.call_at(broker.clock.monotonic() + request.max_wait_ms / 1000, complete)
-    deferred.cancel, deferred.hurry = timer.cancel, complete
+    deferred.cancel, deferred.finish_now = timer.cancel, complete
     return deferred
 
 

@@ -21,7 +21,7 @@ def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupRespo
     if context.api_version >= PROTOCOL_NEEDED_FROM_VERSION and not has_protocol:
         return _response(SyncOutcome(error=InconsistentGroupProtocol()))
     deferred = DeferredResponse()
-    deferred.hurry = lambda: deferred.complete(_response(SyncOutcome(error=NotCoordinator())))
+    deferred.finish_now = lambda: deferred.complete(_response(SyncOutcome(error=NotCoordinator())))
     context.broker.groups.sync(
         SyncRequest(
             group_id=request.group_id,

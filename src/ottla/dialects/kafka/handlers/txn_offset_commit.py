@@ -16,7 +16,7 @@ from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.transactions.participant import Verification
-from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_AT_ONCE, find_topic, offset_to_commit
+from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, offset_to_commit
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.dialects.kafka.transaction_errors import compatible_code
 from ottla.errors import InvalidMetadataError, KafkaError, NotCoordinator
@@ -45,8 +45,8 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> Steps[Tx
         response.topics.append(TxnOffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=results))
         if len(response.topics) % ITEMS_PER_STEP == 0:
             yield
-    for start in range(0, len(valid), OFFSETS_AT_ONCE):
-        chunk = valid[start : start + OFFSETS_AT_ONCE]
+    for start in range(0, len(valid), OFFSETS_PER_STEP):
+        chunk = valid[start : start + OFFSETS_PER_STEP]
         try:
             outcomes = yield from _commit(request, context, [offset for offset, _ in chunk])
         except KafkaError as error:
