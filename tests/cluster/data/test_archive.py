@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cluster.data import maintenance, sealer
+from ottla.cluster.data import maintenance, packer, sealer
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.ownership import delete_topics
 from ottla.config.log_config import LogConfig
@@ -39,6 +39,30 @@ async def test_packing_replaces_rows_with_one_object_once(cluster):
     assert (await cluster.count("wal"), len(await cluster.objects()), node.store.requests["put"]) == (1, 1, 3)
     successor = await cluster.fail_over(node, TP, OTHER)
     assert await successor.values() == await successor.values(OTHER) == values
+
+
+@on_loop
+async def test_many_runs_are_packed_before_the_minute_is_over(cluster, monkeypatch):
+    monkeypatch.setattr(packer, "PACK_RUNS", 4)
+    node = await cluster.start(TP)
+    await node.write(*[b"v"] * 12)
+    node.log.start_maintenance()
+    await until(lambda: node.log.confirmed_seq == 14)
+    assert await cluster.count("wal") == 2
+    assert await (await cluster.fail_over(node)).values() == [b"v"] * 12
+
+
+@pytest.mark.parametrize("job", ["pack", "seal"])
+@on_loop
+async def test_a_corrupt_cache_does_not_replace_the_wal(cluster, job):
+    node = await cluster.start(TP)
+    await node.write(b"value")
+    path = Path(node.log.log(TP).active.file.path)
+    path.write_bytes(path.read_bytes().replace(b"value", b"VALUE"))
+    node.log.log(TP).roll()
+    with pytest.raises(OSError, match="differs"):
+        await getattr(node.jobs, job)()
+    assert await (await cluster.fail_over(node)).values() == [b"value"]
 
 
 @on_loop

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.segments import read_exactly
+from ottla.cluster.data.segments import corrupt_cache, read_exactly
 from ottla.cluster.data.wal import PartitionKey, Run, delete_rows, encode_directory, read_live_runs
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection, Session
@@ -20,41 +20,55 @@ from ottla.storage.log.segment import LOG_SUFFIX, format_offset
 
 PACK_BYTES: Final = 16 << 20
 PACK_ROWS: Final = 10_000
+PACK_RUNS: Final = 50_000
+"""This many new rows or runs are packed early, because a restore holds all runs in memory."""
 LARGE_ROW_BYTES: Final = 4 << 20
 """A row with this much unsealed data is not worth rewriting."""
 
 
 class _Pack:
-    """The rows to replace and their live runs, merged where they adjoin."""
+    """The rows to replace and their live runs, in groups that adjoin within a segment."""
 
     def __init__(self, last_seq: int) -> None:
         self.last_seq = last_seq
         self.seqs: list[int] = []
-        self.runs: dict[PartitionKey, list[Run]] = {}
-        self.size_bytes = 0
+        self._groups: dict[PartitionKey, list[list[Run]]] = {}
+        self._size_bytes = 0
+        self._run_count = 0
+
+    @property
+    def is_full(self) -> bool:
+        """The counts leave space for what was committed after the pack became due."""
+        return self._size_bytes >= PACK_BYTES or len(self.seqs) >= 2 * PACK_ROWS or self._run_count >= 2 * PACK_RUNS
 
     def add(self, seq: int, runs: Sequence[Run]) -> None:
         self.seqs.append(seq)
+        self._run_count += len(runs)
         for run in runs:
-            self.size_bytes += run.size_bytes
-            merged = self.runs.setdefault(run.key, [])
-            if merged and (merged[-1].segment_base, merged[-1].end_offset) == (run.segment_base, run.base_offset):
-                size_bytes = merged[-1].size_bytes + run.size_bytes
-                merged[-1] = merged[-1]._replace(
-                    size_bytes=size_bytes, end_offset=run.end_offset, appended_ms=run.appended_ms
-                )
+            self._size_bytes += run.size_bytes
+            groups = self._groups.setdefault(run.key, [])
+            if groups and run.position and groups[-1][-1].end_offset == run.base_offset:
+                groups[-1].append(run)
             else:
-                merged.append(run)
+                groups.append([run])
 
     def read(self, directories: Mapping[PartitionKey, str]) -> tuple[bytes, bytes]:
         """Return the directory and the payload, from the cached segments. Raises `OSError`."""
-        runs, parts = [], []
-        for key in sorted(self.runs):
-            for run in self.runs[key]:
-                path = f"{directories[key]}/{format_offset(run.segment_base)}{LOG_SUFFIX}"
-                parts.append(read_exactly(path, run.position, run.size_bytes))
-                runs.append(run._replace(checksum=crc32c(parts[-1])))
-        return encode_directory(runs), b"".join(parts)
+        merged = [_merge(group, directories[key]) for key in sorted(self._groups) for group in self._groups[key]]
+        return encode_directory(run for run, _ in merged), b"".join(data for _, data in merged)
+
+
+def _merge(runs: Sequence[Run], directory: str) -> tuple[Run, bytes]:
+    first, last = runs[0], runs[-1]
+    path = f"{directory}/{format_offset(first.segment_base)}{LOG_SUFFIX}"
+    data = read_exactly(path, first.position, last.position + last.size_bytes - first.position)
+    view = memoryview(data)
+    if any(crc32c(view[run.position - first.position :][: run.size_bytes]) != run.checksum for run in runs):
+        raise corrupt_cache(path)
+    merged = last._replace(
+        position=first.position, base_offset=first.base_offset, size_bytes=len(data), checksum=crc32c(data)
+    )
+    return merged, data
 
 
 class Packer:
@@ -65,16 +79,18 @@ class Packer:
         self._store = store
         self._session = session
         self._visited_seq = 0
+        self._visited_runs = 0
         self._pack_seqs: set[int] = set()
 
     @property
     def is_behind(self) -> bool:
-        return self._writer.confirmed_seq - self._visited_seq >= PACK_ROWS
+        new_runs = self._writer.appended_runs - self._visited_runs
+        return new_runs >= PACK_RUNS or self._writer.confirmed_seq - self._visited_seq >= PACK_ROWS
 
     async def pack(self, partitions: Iterable[LedPartition]) -> None:
         """Pack the rows committed so far."""
         directories = {partition.key: partition.log.directory for partition in partitions}
-        end_seq = self._writer.confirmed_seq
+        end_seq, end_runs = self._writer.confirmed_seq, self._writer.appended_runs
         while self._visited_seq < end_seq:
             async with self._session.use(timeout=60) as connection:
                 pack = await self._choose(connection, directories, end_seq)
@@ -87,6 +103,7 @@ class Packer:
                 await self._replace(pack.seqs, directory, payload)
             self._visited_seq = pack.last_seq
             self._pack_seqs = {seq for seq in self._pack_seqs if seq > pack.last_seq}
+        self._visited_runs = end_runs
 
     async def _choose(self, connection: Connection, directories: Mapping[PartitionKey, str], end_seq: int) -> _Pack:
         pack = _Pack(self._visited_seq)
@@ -99,7 +116,7 @@ class Packer:
                 is_small = 0 < sum(run.size_bytes for run in runs) < LARGE_ROW_BYTES and seq not in self._pack_seqs
                 if seq <= end_seq and is_small and all(run.key in directories for run in runs):
                     pack.add(seq, runs)
-                    if pack.size_bytes >= PACK_BYTES or len(pack.seqs) >= 2 * PACK_ROWS:
+                    if pack.is_full:
                         return pack
         return pack
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
 from ottla.cluster.data.checkpoint import encode_checkpoint
 from ottla.cluster.data.manifest import Manifest
-from ottla.cluster.data.segments import SealedSegment
+from ottla.cluster.data.segments import SealedSegment, file_checksum
 from ottla.cluster.data.wal import Run
 from ottla.config.log_config import LogConfig
 from ottla.engine import Ticket
@@ -76,6 +76,8 @@ class LedPartition:
         self.first_append_ms = min(times, default=None)
         """When the active segment received its first batch."""
         self.last_append_ms = max(times, default=0)
+        self.checksums = {one.base_offset: file_checksum(one.file.path, one.size_bytes) for one in self.unsealed}
+        """The CRC-32C of what the WAL holds of each unsealed segment, by base offset."""
         self._taken_offset = log.log_end_offset
         self._taken_position = log.active.size_bytes
         self._advanced: asyncio.Event | None = None
@@ -124,6 +126,7 @@ class LedPartition:
             offsets = self._taken_offset, segment.next_offset
             run = Run(*self.key, segment.base_offset, position, size_bytes, *offsets, self.last_append_ms, crc32c(data))
             self._taken_offset, self._taken_position = segment.next_offset, segment.size_bytes
+            self.checksums[segment.base_offset] = crc32c(data, self.checksums.get(segment.base_offset, 0))
             yield run, data
 
     def mark_committed(self, end_offset: int) -> None:

@@ -22,6 +22,7 @@ from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
@@ -30,6 +31,7 @@ from ottla.storage.log.recovery import LEADER_EPOCHS, recover_segment
 from ottla.storage.log.segment import LOG_SUFFIX, Segment, format_offset
 
 CONCURRENT_DOWNLOADS: Final = 8
+READ_AHEAD_BYTES: Final = 256 << 10
 REQUEST_BYTES: Final = 8 << 20
 """Runs within this distance in one object, or inline payloads up to this total, are fetched with one request."""
 
@@ -164,7 +166,7 @@ def open_log(
     rolled = []
     for base_offset, last in {stored.run.segment_base: stored.run for stored in manifest.tail}.items():
         # The shared descriptor cache belongs to the event loop.
-        segment = Segment(filesystem, OpenFiles(filesystem, 1), directory, base_offset, config)
+        segment = Segment(filesystem, OpenFiles(_ReadAheadFiles(), 1), directory, base_offset, config)
         segment.attach(last.position + last.size_bytes)
         is_rolled = last.end_offset < manifest.end_offset
         try:
@@ -192,3 +194,21 @@ def open_log(
         producers=producers,
     )
     return log, rolled
+
+
+class _ReadAheadFiles(LocalFileSystem):
+    def open(self, path: str, *, create: bool = False) -> LocalFile:
+        return _ReadAheadFile(super().open(path).descriptor)
+
+
+class _ReadAheadFile(LocalFile):
+    """Spares the replay a system call per batch, after each of which it would wait for a busy event loop's GIL."""
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(descriptor)
+        self._start, self._buffer = 0, b""
+
+    def pread(self, size_bytes: int, position: int) -> bytes:
+        if not self._start <= position <= self._start + len(self._buffer) - size_bytes:
+            self._start, self._buffer = position, super().pread(max(size_bytes, READ_AHEAD_BYTES), position)
+        return self._buffer[position - self._start : position - self._start + size_bytes]

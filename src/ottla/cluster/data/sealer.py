@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Collection
 from typing import Final
@@ -9,7 +10,7 @@ from weakref import ref
 
 from ottla.clock import Clock
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.segments import insert_segment, upload_segment
+from ottla.cluster.data.segments import corrupt_cache, file_checksum, insert_segment, upload_segment
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
@@ -72,12 +73,17 @@ class Sealer:
             if sealed is not None:
                 await insert_segment(connection, partition.key, sealed)
 
+        checksum = await asyncio.to_thread(file_checksum, segment.file.path, segment.size_bytes)
+        if not partition.is_serving:
+            return
+        if checksum != partition.checksums[segment.base_offset]:
+            raise corrupt_cache(segment.file.path)
         with self._writer.new_object() as key:
             is_deleted = end_offset <= partition.log.log_start_offset
             sealed = None if is_deleted else await upload_segment(self._store, key, segment, modified_ms)
             if not await self._writer.change(statements, lambda: partition.is_serving):
                 return
-        del partition.rolled[0]
+        del partition.rolled[0], partition.checksums[segment.base_offset]
         partition.sealed_end = end_offset
         if sealed is None:
             partition.evict(end_offset)

@@ -183,5 +183,18 @@ def read_exactly(path: str, position: int, size_bytes: int) -> bytes:
     return data
 
 
+def file_checksum(path: str, size_bytes: int) -> int:
+    """Return the CRC-32C of the start of a file. Raises `OSError`."""
+    checksum = 0
+    for position in range(0, size_bytes, BLOCK_BYTES):
+        checksum = crc32c(read_exactly(path, position, min(BLOCK_BYTES, size_bytes - position)), checksum)
+    return checksum
+
+
+def corrupt_cache(path: str) -> OSError:
+    """Return the error for a cached file that must not replace the WAL's copy."""
+    return OSError(errno.EIO, "the cached file differs from what was committed", path)
+
+
 def _checksum(block: bytes | memoryview) -> bytes:
     return crc32c(block).to_bytes(_CHECKSUM_BYTES)

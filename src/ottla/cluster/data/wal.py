@@ -15,6 +15,9 @@ PartitionKey: TypeAlias = tuple[TopicId, int]
 
 PAGE_ROWS: Final = 100
 _RUN: Final = struct.Struct(">16siqiiqqqI")
+RUN_BYTES: Final = _RUN.size
+_PAGE_BYTES: Final = 2000 * RUN_BYTES
+"""Keeps the decoding of one page from stalling the event loop."""
 
 
 class Run(NamedTuple):
@@ -50,10 +53,14 @@ def decode_directory(directory: bytes) -> Iterator[Run]:
 async def read_live_runs(connection: Connection, lease: UUID, after_seq: int) -> dict[int, list[Run]]:
     """Return the next page of a lease's rows by `seq`, without the runs that are sealed or of deleted topics."""
     rows = await connection.fetch(
-        "select seq, directory from wal where lease = $1 and seq > $2 order by seq limit $3",
+        """select seq, directory from (
+               select seq, directory, sum(length(directory)) over (order by seq) - length(directory) as earlier_bytes
+               from wal where lease = $1 and seq > $2 order by seq limit $3) as page
+           where earlier_bytes < $4 order by seq""",
         lease,
         after_seq,
         PAGE_ROWS,
+        _PAGE_BYTES,
     )
     page = {seq: list(decode_directory(directory)) for seq, directory in rows}
     keys = {run.key for runs in page.values() for run in runs}

@@ -13,6 +13,7 @@ from typing import Final
 from uuid import UUID
 
 from ottla.cluster.data.tasks import Backoff
+from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.cluster.services import Services
@@ -33,6 +34,7 @@ class LeaseWriter:
     def __init__(self, services: Services, lease: UUID) -> None:
         self.lease = lease
         self.confirmed_seq = 0
+        self.appended_runs = 0
         self._services = services
         self._session = services.database.session()
         self._lock = asyncio.Lock()
@@ -64,6 +66,7 @@ class LeaseWriter:
 
         async with self._lock:
             await self._commit(attempt)
+        self.appended_runs += len(directory) // RUN_BYTES
 
     async def change(
         self, statements: Callable[[Connection], Awaitable[None]], is_valid: Callable[[], bool] = lambda: True
