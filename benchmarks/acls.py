@@ -10,13 +10,11 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator
-from dataclasses import replace
-from statistics import median
 from typing import Final
 
 from benchmarks.loads import PRODUCE_ONE
+from benchmarks.overhead import measure_overhead, with_flags
 from benchmarks.report import describe_machine
-from benchmarks.rounds import take_sample
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import started
 from ottla.acls import ANONYMOUS, Acl, Operation, Pattern, Resource
@@ -46,22 +44,13 @@ def main() -> None:
     options = parser.parse_args()
     system = SYSTEMS["ottla-os"]
     system.prepare()
-    with_authorizer = replace(system, command=lambda data, port: [*system.command(data, port), *AUTHORIZER])
-    with started(system) as plain, started(with_authorizer) as secured:
+    with started(system) as plain, started(with_flags(system, *AUTHORIZER)) as secured:
         with Admin(secured.address) as admin:
             for error in filter(None, admin.create_acls(acls()).values()):
                 raise error
-        with PRODUCE_ONE.open(plain) as run_plain, PRODUCE_ONE.open(secured) as run_secured:
-            runs = ((run_plain, plain), (run_secured, secured))
-            _warm_up, *rounds = (
-                [take_sample(PRODUCE_ONE, run, target, options.seconds)[1] for run, target in runs]
-                for _ in range(1 + options.rounds)
-            )
-    without, with_acls = map(median, zip(*rounds, strict=True))
-    overheads = [second / first - 1 for first, second in rounds]
+        overhead = measure_overhead(PRODUCE_ONE, plain, secured, options.rounds, options.seconds)
     print(f"{options.rounds} rounds on {describe_machine()}.")
-    print(f"CPU per request: {without:.1f} µs without an authorizer, {with_acls:.1f} µs with {ACL_COUNT:,} ACLs.")
-    print(f"Overhead: {median(overheads):+.1%} (rounds: {min(overheads):+.0%} to {max(overheads):+.0%}).")
+    print(f"CPU per request with {ACL_COUNT:,} ACLs: {overhead}.")
 
 
 if __name__ == "__main__":

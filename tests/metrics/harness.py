@@ -1,8 +1,6 @@
 """A broker with metrics on the test's event loop, and a parser for what it renders."""
 
-import asyncio
 from contextlib import asynccontextmanager
-from functools import wraps
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -33,7 +31,3 @@ class Samples:
 
 async def scrape(server):
     return Samples((await server.metrics.render()).decode())
-
-
-def async_test(test):
-    return wraps(test)(lambda **arguments: asyncio.run(test(**arguments)))

@@ -1,9 +1,13 @@
 """What a scrape reports after real client traffic."""
 
+import json
+import logging
+import re
 import time
 
 import pytest
 
+from ottla.cli.common.log_format import JsonLogLines
 from ottla.client import (
     Admin,
     ClientProperties,
@@ -16,7 +20,9 @@ from ottla.client import (
 from ottla.errors import KafkaError, SaslAuthenticationFailed, TopicAlreadyExists
 from ottla.metrics.scrape import SAMPLES_PER_STEP
 from ottla.security.development import create_setup
-from tests.metrics.harness import async_test, monitored, scrape
+from tests.metrics.harness import monitored, scrape
+from tests.security.support import asynchronous
+from tests.support.pages import ROOT
 
 ORDERS = TopicPartition("orders", 0)
 HOUR = 3600
@@ -36,7 +42,7 @@ async def lag(server):
     return records, round(seconds / HOUR)
 
 
-@async_test
+@asynchronous
 async def test_lag_is_exact_in_records_and_seconds(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         await admin.create_topic("orders", partitions=2)  # partition 1 has no commit, and so no lag
@@ -48,7 +54,7 @@ async def test_lag_is_exact_in_records_and_seconds(tmp_path):
         assert await lag(server) == (1, 2)
 
 
-@async_test
+@asynchronous
 async def test_open_transactions_and_their_trailing_marker(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         async with Producer(server.address, settings=ProducerSettings(transactional_id="t")) as producer:
@@ -62,7 +68,7 @@ async def test_open_transactions_and_their_trailing_marker(tmp_path):
         assert samples("kafka_consumergroup_lag") == [1]
 
 
-@async_test
+@asynchronous
 async def test_series_disappear_with_their_topic_and_group(tmp_path):
     group = 'a "group"\n\\ ottla_ready 0'
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
@@ -79,7 +85,7 @@ async def test_series_disappear_with_their_topic_and_group(tmp_path):
 
 
 @pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"], ids=["fast path", "general path"])
-@async_test
+@asynchronous
 async def test_traffic_is_counted(tmp_path, timestamps):
     async with monitored(tmp_path, {"log.message.timestamp.type": timestamps}) as server:
         for _ in range(3):
@@ -95,7 +101,7 @@ async def test_traffic_is_counted(tmp_path, timestamps):
     assert samples("ottla_flush_duration_seconds_count")[0] >= 3
 
 
-@async_test
+@asynchronous
 async def test_failures_are_counted_and_attributed_to_their_client(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         await admin.create_topic("orders")
@@ -115,7 +121,7 @@ async def test_failures_are_counted_and_attributed_to_their_client(tmp_path):
     assert (failures["Fetch"].error, failures["Fetch"].partition) == ("OFFSET_OUT_OF_RANGE", 0)
 
 
-@async_test
+@asynchronous
 async def test_failed_logins_and_certificate_expiry(tmp_path):
     setup = create_setup(tmp_path / "security", port=0)
 
@@ -129,3 +135,17 @@ async def test_failed_logins_and_certificate_expiry(tmp_path):
     assert min(samples("ottla_certificate_expiry_timestamp_seconds")) > time.time()
     assert client.failures[0].error == "SASL_AUTHENTICATION_FAILED"
     assert "hunter2" not in repr(client)
+
+
+def test_every_metric_is_documented():
+    page = (ROOT / "docs/monitoring.md").read_text()
+    source = "".join(path.read_text() for path in (ROOT / "src/ottla/metrics").glob("*.py"))
+    assert set(re.findall(r'Family\(\s*"(\w+)"', source)) == set(re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE))
+
+
+def test_a_json_log_line_keeps_untrusted_text_in_its_field():
+    record = logging.makeLogRecord({"msg": "from %s", "args": ('a"\n\x9b',), "peer": "::1", "level": "forged"})
+    record.levelname = "INFO"
+    line = JsonLogLines().format(record)
+    assert line.isprintable()
+    assert json.loads(line).items() >= {"message": 'from a"\n\x9b', "peer": "::1", "level": "INFO"}.items()

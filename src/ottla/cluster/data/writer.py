@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from time import perf_counter
 from typing import Final
 from uuid import UUID
 
@@ -98,6 +99,7 @@ class LeaseWriter:
         self._session.close()
 
     async def _commit(self, attempt: Callable[[int], Awaitable[bool]]) -> None:
+        started_at = perf_counter()
         seq = self.confirmed_seq + 1
         backoff = Backoff("a commit")
         is_unknown = False
@@ -109,6 +111,7 @@ class LeaseWriter:
                 await backoff.wait(error)
             is_unknown = True
         self.confirmed_seq = seq
+        self._services.database.on_commit(perf_counter() - started_at)
 
     async def _resolve(self) -> bool:
         async with self._session.use() as connection:

@@ -1,0 +1,82 @@
+# Prometheus alert rules for brokers that are scraped under the job name "ottla". See docs/monitoring.md.
+groups:
+  - name: ottla
+    rules:
+      - alert: OttlaDown
+        expr: up{job="ottla"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+      - alert: OttlaNotReady
+        expr: ottla_ready == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve clients; /readyz has the cause."
+      - alert: OttlaPartitionsOffline
+        expr: ottla_offline_partitions > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot open {{ $value }} partitions; see its log."
+      - alert: OttlaStorageErrors
+        expr: sum by (instance) (rate(ottla_request_errors_total{error="KAFKA_STORAGE_ERROR"}[5m])) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests on {{ $labels.instance }} fail with storage errors."
+      - alert: OttlaDiskAlmostFull
+        expr: ottla_disk_free_bytes / ottla_disk_size_bytes < 0.15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.directory }} has {{ $value | humanizePercentage }} free space."
+      - alert: OttlaConsumerBehind
+        expr: max by (consumergroup, topic) (ottla_consumergroup_lag_seconds) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} is {{ $value | humanizeDuration }} behind on {{ $labels.topic }}."
+      - alert: OttlaConsumerLagGrowing
+        expr: deriv(kafka_consumergroup_lag_sum[15m]) > 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The lag of {{ $labels.consumergroup }} on {{ $labels.topic }} keeps growing."
+      - alert: OttlaRequestsFailing
+        expr: sum by (instance, api) (rate(ottla_request_errors_total{api=~"Produce|Fetch|OffsetCommit"}[5m])) / sum by (instance, api) (rate(ottla_requests_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of {{ $labels.api }} requests fail on {{ $labels.instance }}."
+      - alert: OttlaProduceSlow
+        expr: histogram_quantile(0.99, rate(ottla_request_duration_seconds_bucket{api="Produce"}[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 produce latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+      - alert: OttlaEventLoopOverloaded
+        expr: histogram_quantile(0.9, rate(ottla_event_loop_lag_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The event loop of {{ $labels.instance }} runs {{ $value | humanizeDuration }} late."
+      - alert: OttlaTransactionStuck
+        expr: ottla_oldest_transaction_age_seconds > 1200
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An old transaction blocks read_committed consumers; run ottla transactions list."
+      - alert: OttlaAuthenticationFailures
+        expr: rate(ottla_authentication_failures_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients keep failing {{ $labels.layer }} authentication on {{ $labels.listener }}."
+      - alert: OttlaCertificateExpiring
+        expr: (ottla_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.listener }} expires in {{ $value | humanize }} days."
