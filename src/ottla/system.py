@@ -9,14 +9,17 @@ from __future__ import annotations
 import errno
 import os
 import re
+import select
 import socket
 import struct
 import sys
+from contextlib import suppress
 from typing import Final
 
 if sys.platform != "win32":
     import fcntl
     import resource
+    import termios
 
 IS_WINDOWS: Final = sys.platform == "win32"
 _IS_LINUX: Final = sys.platform == "linux"
@@ -186,3 +189,15 @@ def raise_descriptor_limit() -> int:
             continue
         return wanted
     return soft
+
+
+def writable_bytes(descriptor: int) -> int:
+    """Return how much a descriptor that is ready for writing accepts without blocking.
+
+    POSIX guarantees only `PIPE_BUF`. On Linux, an empty pipe accepts its whole capacity.
+    """
+    if _IS_LINUX and hasattr(fcntl, "F_GETPIPE_SZ"):
+        with suppress(OSError):  # not a pipe
+            if not any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4))):
+                return fcntl.fcntl(descriptor, fcntl.F_GETPIPE_SZ)
+    return select.PIPE_BUF

@@ -18,6 +18,7 @@ from ottla.cli.common.output import say_stopped
 from ottla.cli.common.pipes import blocking_descriptor, wait_ready
 from ottla.model import TopicPartition
 from ottla.records.record import Record
+from ottla.system import writable_bytes
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01
@@ -56,9 +57,9 @@ class PendingBatch:
         """The offset to resume from."""
         return self._next_offset if self.is_done else self._records[self.written_records].offset
 
-    def next_piece(self) -> memoryview:
-        """Return at most `PIPE_BUF` bytes, ending at a record boundary if there is one."""
-        limit = self.written_bytes + select.PIPE_BUF
+    def next_piece(self, max_bytes: int) -> memoryview:
+        """Return at most `max_bytes`, ending at a record boundary if there is one."""
+        limit = self.written_bytes + max_bytes
         boundary = self._boundaries[bisect_right(self._boundaries, limit) - 1]
         return self.data[self.written_bytes : boundary if boundary > self.written_bytes else limit]
 
@@ -101,7 +102,7 @@ class Printer:
             batch.written_bytes += written
         elif await wait_ready(self._descriptor, for_writing=True):
             with suppress(BlockingIOError):
-                batch.written_bytes += os.write(self._descriptor, batch.next_piece())
+                batch.written_bytes += os.write(self._descriptor, batch.next_piece(writable_bytes(self._descriptor)))
 
     def check_reader(self) -> None:
         """Raise `BrokenPipeError` if the reader has exited, so that `consume | head` ends on an idle topic too."""
