@@ -109,7 +109,7 @@ def test_close_ends_iteration_and_fails_other_calls(cluster, member):
         )
         await asyncio.gather(member.close(), member.close())
         assert await outcomes(tasks) == [list, list, ClientClosed, ClientClosed, ClientClosed]
-        assert await outcomes([member.next_batch(), member.subscribe(TOPIC), member.commit()]) == [ClientClosed] * 3
+        assert await outcomes([member.next_batch(), member.subscribe(TOPIC)]) == [ClientClosed] * 2
         assert not cluster.brokers[1].wires
 
     cluster.run(work)
@@ -156,17 +156,19 @@ def test_paused_partitions_do_not_starve_the_others(cluster):
     cluster.run(work)
 
 
-def test_a_failing_deserializer_stops_at_its_record(cluster):
+def test_a_failing_deserializer_raises_once_and_loses_no_other_record(cluster):
     cluster.fill(1, b"1", b"bad", b"3")
 
     async def work():
         async with Consumer(BOOTSTRAP, auto_offset_reset="earliest", value_deserializer=int) as consumer:
             await consumer.assign([T1])
             assert await values(consumer, 1) == [1]
-            for _ in range(2):
-                with pytest.raises(ValueError, match="seek to 2") as caught:
+            for retries in (True, False):
+                with pytest.raises(ValueError, match="offset 1") as caught:
                     await consumer.next_record()
-            consumer.seek(T1, caught.value.consumer_record.offset + 1)
+                assert await consumer.position(T1) == 1
+                if retries:
+                    consumer.seek(T1, caught.value.consumer_record.offset)
             assert await values(consumer, 1) == [3]
 
     cluster.run(work)
@@ -350,3 +352,14 @@ def test_errors_survive_the_way_back_from_a_worker_process(error):
     for original in (error, about_partition(T0, error)):
         copy = pickle.loads(pickle.dumps(original))
         assert (type(copy), str(copy), vars(copy)) == (type(original), str(original), vars(original))
+
+
+def test_a_closed_admin_reconnects_on_any_loop():
+    cluster, admin = ScriptedCluster(), Admin(BOOTSTRAP)
+
+    async def work():
+        assert TOPIC in [topic.name for topic in await admin.list_topics()]
+        await admin.close()
+
+    cluster.run(work)
+    cluster.run(work)

@@ -89,7 +89,7 @@ def test_send_many_delivers_the_values_before_a_failure(address, consumer, topic
 
 
 def test_serializers_may_use_clients_and_a_failure_loses_nothing(address, topic):
-    failures = [KeyboardInterrupt, OSError]
+    failures = [KeyboardInterrupt, SystemExit]
 
     def convert(value):
         admin.describe_topic(topic)
@@ -217,3 +217,24 @@ def test_worker_processes_signal_handlers_and_exit_handlers(address, consumer, t
     subprocess.run([sys.executable, script, address.replace("127.0.0.1", "localhost"), topic], check=True, timeout=100)
     consumer.assign_topics(topic)
     assert take(consumer, 5) == [0, 1, 2, 3, 4]
+
+
+def test_polling_continues_after_a_deserializer_error(address, consumer, topic):
+    with sync.Producer(address) as producer:
+        producer.send_many(topic, ["1", "bad", "3"])
+    consumer.assign_topics(topic)
+    assert take(consumer, 1) == [1]
+    with pytest.raises(ValueError, match="bad"):
+        take(consumer, 1)
+    consumer.commit()
+    assert [row.offset for row in consumer.committed().values() if row.offset] == [1]
+    assert take(consumer, 1) == [3]
+
+
+def test_a_closed_consumer_still_looks_up_offsets(producer, consumer, topic):
+    producer.send(topic, 1)
+    consumer.subscribe(topic)
+    take(consumer, 1)
+    consumer.commit()
+    consumer.close()
+    assert sum(consumer.end_offsets(consumer.committed()).values()) == 1

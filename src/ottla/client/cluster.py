@@ -101,6 +101,8 @@ class Cluster:
         self._refreshing_since: float | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
+        self.generation = 0
+        """Counts closes, so that a call that was pending at one does not continue after `reopen`."""
         self._bootstrap_lock = asyncio.Lock()
         self._lookups: dict[str, asyncio.Task[None]] = {}
         self._next_lookup: list[str] = []
@@ -115,9 +117,13 @@ class Cluster:
 
     async def start(self) -> None:
         """Fetch the initial metadata. Raises `ClusterUnreachable` if no bootstrap address responds."""
+        self.reopen()
+        await self.refresh()
+
+    def reopen(self) -> None:
+        """After `close`, let new calls reconnect, on any event loop."""
         if self._is_closed:
             self._is_closed, self._loop, self._bootstrap_lock = False, None, asyncio.Lock()
-        await self.refresh()
 
     def check_loop(self) -> None:
         """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
@@ -136,6 +142,11 @@ class Cluster:
             raise ClientClosed
         self.check_loop()
 
+    def check_generation(self, generation: int) -> None:
+        """Raise `ClientClosed` if the cluster was closed since `generation` was read."""
+        if generation != self.generation:
+            raise ClientClosed
+
     async def _join(self, task: asyncio.Task[T]) -> T:
         """Await a shared task without passing cancellation on in either direction."""
         await asyncio.wait([task])
@@ -147,6 +158,7 @@ class Cluster:
         """Close all connections and stop background tasks. Pending calls raise `ClientClosed`."""
         self.check_loop()
         self._is_closed = True
+        self.generation += 1
         if self._age_timer is not None:
             self._age_timer.cancel()
         tasks: list[asyncio.Task[Connection] | asyncio.Task[None]] = [*self._opening.values(), *self._lookups.values()]
@@ -221,6 +233,7 @@ class Cluster:
         usable = [connection for connection in usable if connection.is_open]
         if usable:
             return min(usable, key=lambda connection: connection.in_flight)
+        generation = self.generation
         failures: dict[str, str] = {}
         for node_id in random.sample(sorted(self.brokers), len(self.brokers)):
             try:
@@ -229,12 +242,13 @@ class Cluster:
                 failures[error.address] = error.reason
             except KafkaError as error:
                 failures[f"broker {node_id}"] = str(error)
+            self.check_generation(generation)
         async with self._bootstrap_lock:
-            self.check_open()
+            self.check_generation(generation)
             connection = self._bootstrap_connection
             if connection is None or not connection.is_open:
                 connection = await self._connect_to_bootstrap(failures)
-        if self._is_closed:
+        if generation != self.generation:
             connection.abandon()
             raise ClientClosed
         return connection
@@ -274,6 +288,7 @@ class Cluster:
         Error codes in the response are left to the caller. Raises `ConnectionLost`, `ClusterUnreachable` or
         `UnsupportedVersion`.
         """
+        generation = self.generation
         deadline = self.deadline()
         attempt = 0
         while True:
@@ -281,6 +296,7 @@ class Cluster:
                 connection = await (self.any_connection() if node_id is None else self.connection_to(node_id))
                 return await connection.call(api_key, request, response_type)
             except KafkaError as error:
+                self.check_generation(generation)
                 attempt += 1
                 if isinstance(error, ClusterUnreachable) or reaction_to(error) is Reaction.GIVE_UP:
                     raise
@@ -303,7 +319,9 @@ class Cluster:
         seconds = (self._short_backoff if is_brief else self._retry_backoff).delay_seconds(attempt, random.random)
         if asyncio.get_running_loop().time() + seconds > deadline:
             raise error
+        generation = self.generation
         await asyncio.sleep(seconds)
+        self.check_generation(generation)
 
     def retry_delay_seconds(self, attempt: int) -> float:
         """Return the backoff after `attempt` failures."""
@@ -409,7 +427,9 @@ class Cluster:
         self.check_open()
         task = self._refreshing
         if task is not None and not task.done():
+            generation = self.generation
             await asyncio.wait([task])  # it may not include the caller's topics
+            self.check_generation(generation)
         await self._join(self.refresh_soon())
 
     async def _refresh(self) -> None:

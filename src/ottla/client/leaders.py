@@ -31,6 +31,7 @@ async def call_leaders(
     """
     results: dict[TopicPartition, R | KafkaError] = {}
     pending = list(partitions)
+    generation = cluster.generation
     deadline = cluster.deadline() if deadline is None else deadline
     await cluster.load_topics(partition.topic for partition in pending)
 
@@ -57,6 +58,7 @@ async def call_leaders(
         if not pending or asyncio.get_running_loop().time() + delay > deadline:
             return results
         await asyncio.sleep(delay)
+        cluster.check_generation(generation)
         await cluster.refresh()
 
 

@@ -42,7 +42,7 @@ from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.client.loop_thread import CallbackQueue, LoopThread, shared_loop
 from ottla.client.metadata import TopicInfo
 from ottla.client.producer import producer as async_producer
-from ottla.client.producer.batch import Delivery, RecordMetadata
+from ottla.client.producer.batch import Delivery, RecordMetadata, discard_acknowledged
 from ottla.client.producer.producer import ProducerSettings
 from ottla.client.serializers import Deserializer, Serializer, as_bytes, checked
 from ottla.client.share import consumer as async_share
@@ -114,21 +114,25 @@ class _Feed:
         self._deliveries: deque[Delivery] = deque()
         self._lock = asyncio.Lock()
         self._is_scheduled = False
-        self._size_bytes = 0
         self._error: Exception | None = None
 
-    def put(self, value: bytes | None) -> None:
-        """Queue a value from the application's thread, or raise the error of an earlier one."""
-        if self._error is not None:
-            raise self._error
-        self._values.append(value)
-        self._size_bytes += FEED_RECORD_BYTES + len(value or b"")
-        if self._size_bytes >= FEED_BYTES:
-            self._size_bytes = 0
-            self._loop.run(self._drain())
-        elif not self._is_scheduled:
-            self._is_scheduled = True
-            self._loop.submit(self._drain())
+    def extend(self, values: Iterable[Any], serializer: Serializer) -> int:
+        """Queue values from the application's thread and return their number, or raise the error of an earlier one."""
+        count = size_bytes = 0
+        for value in values:
+            if self._error is not None:
+                raise self._error
+            data = value if serializer is as_bytes and type(value) is bytes else _serialize(serializer, value)
+            self._values.append(data)
+            count += 1
+            size_bytes += FEED_RECORD_BYTES + len(data or b"")
+            if size_bytes >= FEED_BYTES:
+                size_bytes = 0
+                self._loop.run(self._drain())
+            elif not self._is_scheduled:
+                self._is_scheduled = True
+                self._loop.submit(self._drain())
+        return count
 
     async def _drain(self) -> None:
         async with self._lock:
@@ -138,6 +142,7 @@ class _Feed:
                     self._deliveries.append(await self._producer.send(self._topic, self._values.popleft()))
                 while self._deliveries and self._deliveries[0].is_done:
                     await self._deliveries.popleft()
+                    discard_acknowledged(self._deliveries)
             except Exception as error:
                 self._error = self._error or error
 
@@ -148,6 +153,7 @@ class _Feed:
         while self._deliveries:
             try:
                 await self._deliveries.popleft()
+                discard_acknowledged(self._deliveries)
             except KafkaError as error:
                 self._error = self._error or error
                 error.__traceback__ = None  # shared by the batch's records; it would grow with each
@@ -218,11 +224,8 @@ class Producer(_Client):
             KafkaError: A record failed.
         """
         feed = _Feed(self._loop, self._producer, topic)
-        count = 0
         try:
-            for value in values:
-                feed.put(_serialize(self._value_serializer, value))
-                count += 1
+            count = feed.extend(values, self._value_serializer)
         except Exception:
             self._loop.run(feed.finish())
             raise
@@ -463,7 +466,7 @@ class Consumer(_Client):
         timeout_ms: int | None,
         convert: Callable[[PolledT], PolledT],
     ) -> PolledT | None:
-        """Poll one thread at a time, and rewind if Ctrl-C or a deserializer keeps the result from the caller."""
+        """Poll one thread at a time, and rewind if an interruption keeps the result from the caller."""
         self._loop.check_usable()
         self._reject_listener()
         started = time.monotonic()
@@ -482,9 +485,12 @@ class Consumer(_Client):
         try:
             self._run_with_listener(take())
             return None if result is None else convert(result)
-        except BaseException:
-            is_abandoned = True
-            self._on_loop(lambda: self._rewind(result))
+        except BaseException as error:
+            if hasattr(error, "consumer_record"):  # raised by a deserializer
+                self._on_loop(async_consumer.hold_position, self._consumer)
+            else:
+                is_abandoned = True
+                self._on_loop(lambda: self._rewind(result))
             raise
         finally:
             self._poll_lock.release()
@@ -698,6 +704,6 @@ class Admin(_Client):
         return self._loop.run(work(self._admin))
 
     def close(self) -> None:
-        """Close the connections."""
+        """Blocking form of `ottla.client.Admin.close`."""
         if self._loop.is_alive:
             self._loop.run(self._admin.close())

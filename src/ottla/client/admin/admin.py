@@ -190,8 +190,9 @@ class Admin:
         await self._cluster.start()
 
     async def close(self) -> None:
-        """Close the connections."""
+        """Close the connections. Pending calls raise `ClientClosed`; a later call reconnects."""
         await self._cluster.close()
+        self._cluster.reopen()
 
     async def __aenter__(self) -> Self:
         try:

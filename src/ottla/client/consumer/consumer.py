@@ -106,7 +106,7 @@ class Consumer:
         """Auto-commit if enabled, leave the group and disconnect.
 
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
-        listener is raised after the consumer has closed.
+        listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
         """
         self._cluster.check_loop()
         self._is_closed = True
@@ -123,6 +123,7 @@ class Consumer:
             await self.unsubscribe()
         finally:
             await asyncio.gather(self._fetcher.close(), self._cluster.close())
+            self._cluster.reopen()
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -325,12 +326,12 @@ class Consumer:
             OffsetOutOfRange: The offset is negative.
         """
         self._cluster.check_loop()
-        place = offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
-        if place.offset < 0:
-            raise OffsetOutOfRange(f"{partition}: offset {place.offset} is negative")
+        target = offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
+        if target.offset < 0:
+            raise OffsetOutOfRange(f"{partition}: offset {target.offset} is negative")
         state = self._subscription.state(partition)
         self._collector.forget(state)
-        state.seek(place.offset, place.leader_epoch)
+        state.seek(target.offset, target.leader_epoch)
         self._fetcher.kick_soon()
 
     def seek_to_beginning(self, *partitions: TopicPartition) -> None:
@@ -563,7 +564,7 @@ class Consumer:
         Raises:
             KafkaError: As for `next_batch`.
             Exception: A deserializer's exception, with the raw record as its `consumer_record` attribute. The position
-                stays at that record; seek past it to skip it.
+                stays at that record until the next poll, which continues after it. Seek to it to retry.
         """
         take = self._collector.take_record
         return await self._poll(take if deserialize else lambda: take(deserialize=False), timeout_ms)
@@ -610,6 +611,11 @@ class Consumer:
                 raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
             change = self._buffer.wait_until(deadline)
             has_time = await (change if group is None else group.wait(change))
+
+
+def hold_position(consumer: Consumer) -> None:
+    """Keep the last record out of commits until the next poll. For callers that run deserializers themselves."""
+    consumer._collector.hold_position()
 
 
 def _with_overrides(

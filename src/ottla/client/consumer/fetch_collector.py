@@ -59,30 +59,41 @@ class FetchCollector:
         return replace(batch, records=batch.records[opened.index :]) if opened.index else batch
 
     def take_record(self, *, deserialize: bool = True) -> ConsumerRecord | None:
-        """Return the next record. If a deserializer raises, the position stays at that record."""
+        """Return the next record. If a deserializer raises, the position stays at that record until the next call."""
         opened = self._opened = self._opened or self._unpark() or self._open_next()
         if opened is None:
             return None
         state, rows = opened.state, opened.batch.records
         row = rows[opened.index]
         topic, partition = state.partition
-        seek_count = state.seek_count
         # This bypasses the named tuple's constructor, which is a Python function and takes twice as long.
         fields = (topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
         record = tuple.__new__(ConsumerRecord, fields)
-        if deserialize and (self._key_deserializer is not None or self._value_deserializer is not None):
-            state.position = row.offset
-            record = deserialized(record, self._key_deserializer, self._value_deserializer)
-            if state.seek_count != seek_count:  # the deserializer called seek
-                return record
-        self.last_returned = (state, seek_count, row.offset)
+        self.last_returned = (state, state.seek_count, row.offset)
         opened.index += 1
         if opened.index < len(rows):
             state.position = row.offset + 1
         else:
             state.position = opened.batch.next_offset
             self.forget(state)
-        return record
+        if not deserialize or (self._key_deserializer is None and self._value_deserializer is None):
+            return record
+        try:
+            return deserialized(record, self._key_deserializer, self._value_deserializer)
+        except Exception:
+            self.hold_position()
+            raise
+        except BaseException:
+            self.unread_last()
+            self._kick()
+            raise
+
+    def hold_position(self) -> None:
+        """Keep `last_returned` out of commits until reading continues after it."""
+        if self.last_returned is not None:
+            state, seek_count, offset = self.last_returned
+            if state.seek_count == seek_count:
+                state.position = offset
 
     def unread_last(self) -> None:
         """Move the position back to `last_returned`, unless the application has moved it since."""

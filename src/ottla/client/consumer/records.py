@@ -49,6 +49,6 @@ def deserialized(
             value = value_deserializer(value)
     except Exception as error:
         vars(error)["consumer_record"] = record
-        error.add_note(f"while deserializing offset {offset} of {topic}-{partition}; seek to {offset + 1} to skip it")
+        error.add_note(f"while deserializing offset {offset} of {topic}-{partition}; the next poll skips this record")
         raise
     return ConsumerRecord(topic, partition, offset, timestamp_ms, key, value, headers)

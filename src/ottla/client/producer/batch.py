@@ -135,6 +135,18 @@ class Delivery:
         return batch, index
 
 
+def discard_acknowledged(deliveries: deque[Delivery]) -> None:
+    """Remove the leading deliveries of acknowledged batches, which is much cheaper than awaiting each."""
+    acknowledged: ProducerBatch | None = None
+    while deliveries:
+        batch = deliveries[0]._batch
+        if batch is not acknowledged:
+            if not batch.done.done() or batch.error is not None or batch.parts:
+                return
+            acknowledged = batch
+        deliveries.popleft()
+
+
 class ProducerBatch:
     """A batch from its first record until it completes or is split into `parts`.
 
