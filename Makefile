@@ -165,6 +165,7 @@ docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m ottla.config.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.dialects.kafka.reference docs/reference
 	PYTHONPATH=src $(BIN)/python -m ottla.cli.reference docs/reference
+	$(BIN)/python -m tools.python_reference docs/reference
 
 bench: $(INSTALLED) ## compare with Apache Kafka and the C baseline (10 minutes); writes docs/performance.md
 	$(BIN)/python -m benchmarks.bench --write docs/performance.md

@@ -1,0 +1,175 @@
+"""Generates `docs/reference/python.md` from the docstrings of the public modules, for `make docs`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import griffe
+
+SOURCE: Final = Path(__file__).parents[1] / "src"
+
+ADMIN_MODULES: Final = (
+    *(
+        f"ottla.client.admin.{name}"
+        for name in [
+            "acls",
+            "configs",
+            "groups",
+            "quorum",
+            "replicas",
+            "share_groups",
+            "tokens",
+            "transactions",
+            "users",
+        ]
+    ),
+    "ottla.client.list_offsets",
+    "ottla.client.metadata",
+)
+"""Only their classes are public: the operations and value types of `Admin`."""
+
+PUBLIC_MODULES: Final = (
+    "ottla",
+    "ottla.client",
+    "ottla.client.sync",
+    "ottla.client.admin",
+    *ADMIN_MODULES,
+    "ottla.client.security",
+    "ottla.client.errors",
+    "ottla.client.serializers",
+    "ottla.client.partitioner",
+    "ottla.client.lite",
+    "ottla.acls",
+    "ottla.errors",
+    "ottla.model",
+    "ottla.commitlog",
+    "ottla.testing",
+    "ottla.testing.cluster",
+    "ottla.testing.clock",
+    "ottla.testing.faults",
+    "ottla.testing.memory",
+)
+
+HEAD: Final = """\
+# Python API
+
+This page is generated from the docstrings by `make docs`, and defines the public interface. The names listed here keep
+working in later releases, as do the public import paths of earlier releases. Everything else is internal.
+
+`ottla.errors` also has one exception class for each [error code](errors.md).
+"""
+
+MAX_SIGNATURE_WIDTH: Final = 100
+
+
+def python_page() -> str:
+    """Return `python.md`."""
+    package = griffe.load("ottla", search_paths=[SOURCE], docstring_parser="google", allow_inspection=False)
+    blocks = [HEAD, "\n".join(f"* {_link(path)}" for path in PUBLIC_MODULES)]
+    documented_as: dict[str, str] = {}
+    for path in PUBLIC_MODULES:
+        module = package.modules_collection[path]
+        blocks += [f"## {path}", *_docstring(module)]
+        reexports = []
+        for member in _exports(module):
+            name = f"{path}.{member.name}"
+            first_name = documented_as.setdefault(member.canonical_path, name)
+            if first_name == name:
+                blocks += [f"### {name}", *_definition(member)]
+            else:
+                reexports.append(_link(first_name))
+        if reexports:
+            blocks.append(f"`{path}` also exports {', '.join(reexports)}.")
+    return "\n\n".join(block.strip("\n") for block in blocks if block) + "\n"
+
+
+def _link(heading: str) -> str:
+    return f"[`{heading}`](#{heading.replace('.', '').lower()})"
+
+
+def _exports(module: griffe.Module) -> Iterator[griffe.Object]:
+    """Yield the classes and functions in `__all__` or, without it, those defined in the module."""
+    for member in module.members.values():
+        if not member.is_public:
+            continue
+        is_listed_class = member.is_class and "code" not in member.keywords  # error codes have their own page
+        if is_listed_class or (member.is_function and module.path not in ADMIN_MODULES):
+            yield member
+
+
+def _definition(definition: griffe.Object) -> Iterator[str]:
+    if definition.is_function:
+        yield _signature(definition.name, definition)
+        yield from _docstring(definition)
+        return
+    members = definition.all_members
+    constructor = members.get("__init__")
+    if constructor is not None:
+        yield _signature(definition.name, constructor)
+    yield from _docstring(definition)
+    if constructor is not None:
+        yield from _docstring(constructor)
+    public = [member for name, member in members.items() if not name.startswith("_")]
+    yield "\n".join(_attribute(member) for member in public if member.is_attribute and _is_declared(member))
+    for method in public:
+        if method.is_function:
+            yield f"#### {definition.name}.{method.name}"
+            yield from _definition(method)
+
+
+def _is_declared(attribute: griffe.Attribute) -> bool:
+    """Exclude undocumented attributes that a constructor merely assigns, and inherited ones."""
+    is_assigned = attribute.labels == {"instance-attribute"} and attribute.value is not None
+    return attribute.docstring is not None or not (is_assigned or attribute.inherited)
+
+
+def _attribute(attribute: griffe.Attribute) -> str:
+    declaration = attribute.name if attribute.annotation is None else f"{attribute.name}: {attribute.annotation}"
+    if attribute.annotation is not None and attribute.value is not None and "class-attribute" in attribute.labels:
+        declaration += f" = {attribute.value}"
+    return _item(declaration, attribute.docstring.value if attribute.docstring else "")
+
+
+def _signature(name: str, function: griffe.Function) -> str:
+    stars = {griffe.ParameterKind.var_positional: "*", griffe.ParameterKind.var_keyword: "**"}
+    parts: list[str] = []
+    for parameter in function.parameters:
+        if parameter.name in ("self", "cls"):
+            continue
+        if parameter.kind is griffe.ParameterKind.keyword_only and not any(part[0] == "*" for part in parts):
+            parts.append("*")
+        default = "" if parameter.default is None or parameter.kind in stars else f" = {parameter.default}"
+        parts.append(f"{stars.get(parameter.kind, '')}{parameter.name}: {parameter.annotation}{default}")
+    start = f"{'async ' if 'async' in function.labels else ''}{name}("
+    end = ")" if function.name == "__init__" else f") -> {function.returns}"
+    text = start + ", ".join(parts) + end
+    if len(text) > MAX_SIGNATURE_WIDTH:
+        text = "\n".join([start, *(f"    {part}," for part in parts), end])
+    return f"```python\n{text}\n```"
+
+
+def _docstring(definition: griffe.Object) -> Iterator[str]:
+    if definition.docstring is None:
+        return
+    for section in definition.docstring.parse(warnings=False, returns_multiple_items=False, returns_named_value=False):
+        kind = section.kind.value
+        if kind == "text":
+            yield section.value
+        elif kind == "admonition":
+            yield f"**{section.title}:**\n\n{section.value.description}"
+        elif kind in ("returns", "yields"):
+            yield f"**{kind.title()}:** {' '.join(section.value[0].description.split())}"
+        else:
+            yield f"**{kind.title()}:**"
+            yield "\n".join(_item(getattr(item, "name", item.annotation), item.description) for item in section.value)
+
+
+def _item(name: object, description: str) -> str:
+    return f"* `{name}`: {' '.join(description.split())}" if description else f"* `{name}`"
+
+
+if __name__ == "__main__":
+    (Path(sys.argv[1]) / "python.md").write_text(python_page(), encoding="utf-8")
