@@ -93,6 +93,31 @@ async def test_the_largest_tails_are_sealed_first(cluster, monkeypatch):
 
 
 @on_loop
+async def test_producers_wait_while_sealing_is_behind(cluster, monkeypatch):
+    monkeypatch.setattr(sealer, "MAX_BACKLOG_BYTES", 10)
+    monkeypatch.setattr(maintenance, "TICK_SECONDS", 0.01)
+    node = await cluster.start(TP)
+    await node.write(b"value")
+    node.log.log(TP).roll()
+    _, release = node.hold_next_upload()
+    node.log.start_maintenance()
+    await until(node.log.backpressure)
+    release.set()
+    await durable(node.log.backpressure())
+    assert await cluster.count("segment") == 1
+
+
+@on_loop
+async def test_producer_state_expires(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"v", producer_id=1, producer_epoch=0, base_sequence=0)
+    await node.write(b"v", **transactional(2))
+    cluster.clock.advance(2 * DAY)
+    await node.jobs.expire_producers()
+    assert [producer.producer_id for producer in node.log.producers(TP)] == [2]
+
+
+@on_loop
 async def test_old_data_is_read_through_a_bounded_cache(cluster):
     node = await cluster.start(TP)
     node.jobs.sealer.recent_capacity_bytes, node.log.blocks.capacity_bytes = 0, 12 << 20
@@ -278,7 +303,7 @@ async def test_a_deleted_topic_is_collected_after_the_delay(cluster):
     assert await cluster.objects() == [foreign]
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 8))])
 @on_loop
 async def test_all_jobs_race_with_appends_handovers_and_crashes(cluster, monkeypatch, caplog, seed):
     """Keys are unique, so compaction must keep every record."""

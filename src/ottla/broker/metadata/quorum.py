@@ -50,7 +50,8 @@ def refuse_new_voter(quorum: QuorumImage, cluster_id: str, request_cluster_id: s
         return InconsistentClusterId(f"The request has cluster id {request_cluster_id}, expected {cluster_id}.")
     if voter.node_id < 0 or voter.directory_id == NO_DIRECTORY:
         return InvalidRequest("The request names no voter.")
-    if not {one.name for one in quorum.voter.listeners} <= {one.name for one in voter.listeners}:
+    names = {one.name for one in voter.listeners}
+    if not names or any(one.name not in names for one in quorum.voter.listeners):
         return InvalidRequest("The request lacks the voter's controller listener.")
     if voter.node_id == quorum.voter.node_id:
         return DuplicateVoter(f"{voter.node_id} is a voter already.")

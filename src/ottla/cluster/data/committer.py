@@ -72,6 +72,7 @@ class Committer:
         self._has_lingered = False
         self._budget_bytes = float(INLINE_BYTES_PER_SECOND)
         self._budget_time = self._loop.time()
+        self._is_held = False
         self._backpressure: Ticket | None = None
         tasks.spawn(self._flush_inline())
         tasks.spawn(self._start_uploads())
@@ -94,11 +95,17 @@ class Committer:
 
     def backpressure(self) -> Ticket | None:
         """See `SharedLog.backpressure`."""
-        if self._backpressure is None and self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES:
+        if self._backpressure is None and self._is_full():
             self._backpressure = new_ticket(self._offload)
         return self._backpressure
 
+    def hold_producers(self, is_held: bool) -> None:
+        """Apply backpressure however little is uncommitted, or stop doing so."""
+        self._is_held = is_held
+        self._release(0)
+
     def close(self) -> None:
+        self._is_held = False
         self._stop_lingering()
         self._release(self.uncommitted_bytes)
 
@@ -209,8 +216,11 @@ class Committer:
             partition.mark_committed(end_offset)
         self._release(flush.size_bytes)
 
+    def _is_full(self) -> bool:
+        return self._is_held or self.uncommitted_bytes > MAX_UNCOMMITTED_BYTES
+
     def _release(self, size_bytes: int) -> None:
         self.uncommitted_bytes -= size_bytes
-        if self._backpressure is not None and self.uncommitted_bytes <= MAX_UNCOMMITTED_BYTES:
+        if self._backpressure is not None and not self._is_full():
             self._offload.call_soon(self._backpressure.settle)
             self._backpressure = None

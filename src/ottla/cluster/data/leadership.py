@@ -35,7 +35,7 @@ class Leadership:
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
         self.committer = Committer(self.writer, resources.services.store, self.tasks, self._offload)
-        self.maintenance = Maintenance(resources, self.writer, self.serving.values())
+        self.maintenance = Maintenance(resources, self.writer, self.committer, self.serving.values())
         self._loader = Loader(resources, self.writer, self.tasks, self.serving)
 
     def lead(self, partition: TopicPartition) -> Ticket | None:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from ottla.cluster.data.collector import Collector
+from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.compactor import Compactor
 from ottla.cluster.data.packer import Packer
 from ottla.cluster.data.partition import LedPartition
@@ -26,12 +27,15 @@ ORPHAN_INTERVAL_MS: Final = 3_600_000
 class Maintenance:
     """Runs each job in its own task. An outage delays a job; any other failure ends the lease."""
 
-    def __init__(self, resources: Resources, writer: LeaseWriter, partitions: Collection[LedPartition]) -> None:
+    def __init__(
+        self, resources: Resources, writer: LeaseWriter, committer: Committer, partitions: Collection[LedPartition]
+    ) -> None:
         """`partitions` is a live view of the partitions being served."""
         services, settings = resources.services, resources.settings
         self._resources = resources
         self._clock = resources.context.clock
         self._writer = writer
+        self._committer = committer
         self._partitions = partitions
         self._session = services.database.session()
         self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
@@ -47,6 +51,7 @@ class Maintenance:
         expiration_ms = resources.settings.integer("producer.id.expiration.check.interval.ms")
         jobs: dict[str, tuple[Callable[[], Awaitable[None]], Callable[[], int]]] = {
             "sealing": (self.seal, lambda: 0),
+            "the backlog check": (self._limit_backlog, lambda: 0),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
             "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
@@ -62,6 +67,9 @@ class Maintenance:
 
     async def seal(self) -> None:
         await self.sealer.seal(self._partitions)
+
+    async def _limit_backlog(self) -> None:
+        self._committer.hold_producers(self.sealer.is_behind(self._partitions))
 
     async def pack(self) -> None:
         await self._packer.pack(self._partitions)

@@ -14,11 +14,14 @@ from ottla.cluster.data.segments import corrupt_cache, file_checksum, insert_seg
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
+from ottla.cluster.errors import StoreError
 from ottla.cluster.store import ObjectStore
 
 MAX_TAIL_MS: Final = 3_600_000
 MAX_TAIL_BYTES: Final = 1 << 30
 """For all of a broker's active segments together."""
+MAX_BACKLOG_BYTES: Final = 1 << 30
+"""For all rolled segments. Without it, fast producers could outrun sealing until the disk is full."""
 MAX_RECENT_SEGMENTS: Final = 10_000
 CONCURRENT_SEALS: Final = 2
 
@@ -34,6 +37,12 @@ class Sealer:
         self._recent: deque[tuple[ref[LedPartition], int, int]] = deque()
         """The partition, end offset and size of cached sealed segments, oldest first."""
         self._recent_bytes = 0
+        self._is_failing = False
+
+    def is_behind(self, partitions: Collection[LedPartition]) -> bool:
+        """Return whether producers must wait. In an outage they need not: their failing uploads end the lease."""
+        backlog_bytes = sum(rolled.segment.size_bytes for partition in partitions for rolled in partition.rolled)
+        return backlog_bytes > MAX_BACKLOG_BYTES and not self._is_failing
 
     async def seal(self, partitions: Collection[LedPartition]) -> None:
         """Roll the segments that are due, and seal all rolled ones that are committed."""
@@ -59,6 +68,10 @@ class Sealer:
                 return
             try:
                 await self._seal_oldest(partition)
+                self._is_failing = False
+            except StoreError:
+                self._is_failing = True
+                raise
             except OSError:
                 if partition.is_serving:  # otherwise its files were removed during the upload
                     raise
