@@ -14,20 +14,8 @@ from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSeque
 from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
 from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled, until
 from tests.cluster.proxy import Proxy
+from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
-
-
-def control(remove_safeguard, failure, match):
-    """Run a test as it is, and again after `remove_safeguard(monkeypatch)`, expecting this failure."""
-    fails = pytest.mark.xfail(raises=pytest.RaisesExc(failure, match=match), strict=True)
-    cases = [pytest.param(None, id="guarded"), pytest.param(remove_safeguard, marks=fails)]
-    return pytest.mark.parametrize("safeguard", cases, indirect=True)
-
-
-@pytest.fixture(autouse=True)
-def safeguard(request, monkeypatch):
-    if remove := getattr(request, "param", None):
-        remove(monkeypatch)
 
 
 @pytest.fixture
