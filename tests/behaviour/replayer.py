@@ -201,7 +201,6 @@ class Outcome:
 
     scenario: Scenario
     difference: str | None
-    lacking: set[str]
 
 
 FIND_GROUP_COORDINATOR: dict[str, Json] = {
@@ -245,7 +244,7 @@ async def replay_all(
                 difference = await run.replay(scenario)
             except (ConnectionError, OSError, ValueError, KeyError) as error:
                 difference = f"{type(error).__name__}: {error}"
-            return Outcome(scenario, difference, run.comparison.lacking)
+            return Outcome(scenario, difference)
 
     shared = [scenario for scenario in scenarios if not scenario.exclusive and not scenario.quirk]
     alone = [scenario for scenario in scenarios if scenario.exclusive and not scenario.quirk]

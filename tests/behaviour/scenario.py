@@ -26,9 +26,6 @@ _REPEATED = re.compile(r"\[([0-9a-f]{2})\*(\d+)\]")
 _WILDCARDS = frozenset({"$any", "$text", "$positive"})
 _run_numbers = itertools.count(1)
 
-SERVED_LISTS = {"apiKeys": "apiKey", "supportedFeatures": "name", "finalizedFeatures": "name"}
-"""Lists of what a broker serves: rows that we lack are reported by name, so that the rest still counts."""
-
 
 @dataclass(slots=True)
 class Scenario:
@@ -172,11 +169,8 @@ def should_retry(step: dict[str, Json], answer: Json, variables: Variables) -> b
     return False
 
 
-@dataclass(slots=True)
 class Comparison:
-    """Compares answers; collects the served things that ours lacks under names such as `apiKeys 27`."""
-
-    lacking: set[str] = field(default_factory=set)
+    """Compares responses with recorded ones."""
 
     def difference(self, expected: Json, actual: Json, *, ordered: bool = False, path: str = "") -> str | None:
         """Return the first difference in words, or None when `actual` is what was recorded."""
@@ -198,9 +192,8 @@ class Comparison:
                     continue
                 return f"{path}/{key}: missing"
             found = actual[key]
-            is_served_list = key in SERVED_LISTS and isinstance(value, list) and isinstance(found, list)
             difference = self.difference(
-                self._without_lacking(key, value, found) if is_served_list else value,
+                value,
                 found,
                 ordered=ordered or key in ("batches", "records"),
                 path=f"{path}/{key}",
@@ -209,12 +202,6 @@ class Comparison:
                 return difference
         unexpected = actual.keys() - expected.keys()
         return f"{path}: {sorted(unexpected)} not expected" if unexpected else None
-
-    def _without_lacking(self, key: str, expected: list[Json], actual: list[Json]) -> list[Json]:
-        identity = SERVED_LISTS[key]
-        served = {row[identity] for row in actual}
-        self.lacking.update(f"{key} {row[identity]}" for row in expected if row[identity] not in served)
-        return [row for row in expected if row[identity] in served]
 
     def _list_difference(self, expected: list[Json], actual: list[Json], ordered: bool, path: str) -> str | None:
         if len(expected) != len(actual):

@@ -1,8 +1,7 @@
 """Every recorded conversation with Kafka 4.4 holds with us, but for those listed beside this file.
 
-`not_yet.txt` names what waits for features that are not served; `deliberate.txt` names where we answer otherwise on
-purpose, with the first difference and, in `docs/differences.md`, the reason. Both are exact: a conversation that starts
-to hold must leave its list. `python -m tests.behaviour.test_recordings` prints the lists as they would be now.
+`deliberate.txt` lists exactly those with the first difference; `docs/differences.md` gives the reasons.
+`python -m tests.behaviour.test_recordings` prints the current differences in that format.
 """
 
 from __future__ import annotations
@@ -90,15 +89,12 @@ def first_difference(outcome: Outcome) -> str:
 
 
 @pytest.mark.parametrize("flush_policy", ["os", "fsync"])
-def test_conversations_hold_but_for_those_that_wait_for_a_feature(flush_policy: str) -> None:
+def test_conversations_hold(flush_policy: str) -> None:
     deliberate = {line.split(": ", 1)[0] for line in listed("deliberate.txt")}
     rows = [outcome for area in outcomes(flush_policy).values() for outcome in area if outcome.difference is not None]
-    failed = {outcome.scenario.name for outcome in rows}
-    awaited = {line.split("/", 1)[1] for line in listed("not_yet.txt") if not line.startswith("lacks ")}
-    details = {one.scenario.name: one.difference for one in rows if one.scenario.name not in awaited | deliberate}
+    details = {one.scenario.name: one.difference for one in rows if one.scenario.name not in deliberate}
 
     assert not details, f"{len(details)} conversations differ: {details}"
-    assert awaited - failed == set(), "these hold now and must leave not_yet.txt"
 
 
 def test_deliberate_differences_are_as_listed() -> None:
@@ -113,27 +109,8 @@ def test_deliberate_differences_are_as_listed() -> None:
     assert actual == expected
 
 
-def test_what_is_not_served_is_as_listed() -> None:
-    """Rows of ApiVersions answers (served keys, features) that Kafka has and we lack."""
-    lacking = {thing for rows in outcomes("os").values() for outcome in rows for thing in outcome.lacking}
-
-    assert lacking == {line.removeprefix("lacks ") for line in listed("not_yet.txt") if line.startswith("lacks ")}
-
-
-def _print_lists() -> None:
-    deliberate = {line.split(": ", 1)[0] for line in listed("deliberate.txt")}
-    rows = [outcome for area in outcomes("os").values() for outcome in area]
-    print("# not_yet.txt")
-    for thing in sorted({thing for outcome in rows for thing in outcome.lacking}):
-        print(f"lacks {thing}")
-    for outcome in rows:
-        if outcome.difference is not None and outcome.scenario.name not in deliberate:
-            print(f"{outcome.scenario.area}/{outcome.scenario.name}")
-    print("# deliberate.txt")
-    for outcome in rows:
-        if outcome.scenario.name in deliberate:
-            print(f"{outcome.scenario.name}: {first_difference(outcome)}")
-
-
 if __name__ == "__main__":
-    _print_lists()
+    for replayed in outcomes("os").values():
+        for one in replayed:
+            if one.difference is not None:
+                print(f"{one.scenario.name}: {first_difference(one)}")

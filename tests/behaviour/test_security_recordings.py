@@ -1,6 +1,5 @@
 """Every recorded conversation with a secured Kafka 4.4 holds, with that broker's settings.
 
-`security_not_yet.txt` lists exactly those that need APIs which are not implemented.
 `python -m tests.behaviour.test_security_recordings AREA [NAME_PART]` prints the differences.
 """
 
@@ -16,7 +15,7 @@ from tests.behaviour.moved_time import MovedTimeLoop
 from tests.behaviour.replayer import replay_all
 from tests.behaviour.scenario import areas, load_area
 from tests.behaviour.secure_replayer import SECURITY, SecureRun
-from tests.behaviour.test_recordings import listed, recorded_server
+from tests.behaviour.test_recordings import recorded_server
 
 CREATION_RACE = re.compile(r"authorization/authz-metadata-missing-v\d+-describe-and-(cluster-)?create")
 """These recorded that Kafka had not finished auto-creating a topic by the next request. Ottla has."""
@@ -44,10 +43,7 @@ def test_conversations_hold(area):
     found = differences(area)
     early = [found.pop(name).partition(" /")[2] for name in list(found) if CREATION_RACE.fullmatch(name)]
     assert early == ["topics/0/errorCode: expected 3, got 0"] * (5 if area == "authorization" else 0)
-    awaited = {line for line in listed("security_not_yet.txt") if line.startswith(f"{area}/")}
-
-    assert {name: text for name, text in found.items() if name not in awaited} == {}
-    assert awaited - found.keys() == set(), "these hold now and must leave security_not_yet.txt"
+    assert found == {}
 
 
 if __name__ == "__main__":

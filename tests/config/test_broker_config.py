@@ -165,13 +165,8 @@ def test_brokers_meet_at_a_listener_for_clients_in_any_case_of_letters() -> None
         BrokerConfig.from_properties({**inside, "security.inter.broker.protocol": "PLAINTEXT"})
 
 
-def test_protocols_of_groups_that_are_not_served_are_named() -> None:
-    served, asked = (
-        config(group_coordinator_rebalance_protocols=protocols).warnings
-        for protocols in ("classic,consumer", "classic,consumer,streams,share")
-    )
-    assert served == []
-    assert asked == ["group.coordinator.rebalance.protocols: not supported: streams, share"]
+def test_every_rebalance_protocol_is_accepted() -> None:
+    assert config(group_coordinator_rebalance_protocols="classic,consumer,streams,share").warnings == []
 
 
 def test_values_come_typed_and_by_name() -> None:

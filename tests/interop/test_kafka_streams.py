@@ -1,4 +1,4 @@
-"""A word count by Kafka Streams, without transactions, loses no word when it is killed, nor when the broker is.
+"""A word count by Kafka Streams loses no word when it is killed, nor when the broker is.
 
 Its topics for repartitioning and for the changelog of its store are made, read back and trimmed on the broker too.
 """
@@ -27,6 +27,12 @@ PARTITIONS: Final = 2
 SETTINGS: Final = (
     "group.initial.rebalance.delay.ms=0",
     "group.min.session.timeout.ms=500",
+    "group.streams.initial.rebalance.delay.ms=500",
+    "group.streams.min.heartbeat.interval.ms=300",
+    "group.streams.heartbeat.interval.ms=300",
+    "group.streams.min.session.timeout.ms=6000",
+    "group.streams.session.timeout.ms=6000",
+    "group.streams.num.standby.replicas=1",
     "offsets.topic.num.partitions=4",
     f"num.partitions={PARTITIONS}",
 )
@@ -49,14 +55,14 @@ def broker(start_broker: Callable[..., Broker]) -> Broker:
 
 
 @pytest.fixture
-def start_streams(broker: Broker, tmp_path: Path) -> Iterator[Callable[[], JavaProcess]]:
+def start_streams(broker: Broker, tmp_path: Path) -> Iterator[Callable[..., JavaProcess]]:
     """Start the program, each time with an empty folder, so that its store must come back from the changelog."""
     started: list[JavaProcess] = []
 
-    def start() -> JavaProcess:
+    def start(*settings: str) -> JavaProcess:
         number = len(started)
         words = (broker.address, "lines", "counts", APPLICATION, str(tmp_path / f"state-{number}"))
-        started.append(JavaProcess(tmp_path / f"log-{number}", OUR_CLASS_PATH, "WordCount", *words))
+        started.append(JavaProcess(tmp_path / f"log-{number}", OUR_CLASS_PATH, "WordCount", *words, *settings))
         return started[-1]
 
     yield start
@@ -132,7 +138,7 @@ def trimmed(broker: Broker, topic: str) -> int:
     return sum(low for low, _ in bounds)
 
 
-def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[[], JavaProcess], counts: Counts) -> None:
+def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[..., JavaProcess], counts: Counts) -> None:
     first = start_streams()
     sent = produce(broker, 100, start=0)
     counts.wait_for(sent, first)
@@ -154,3 +160,27 @@ def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[[], 
     assert policy_of(broker, f"{APPLICATION}-words-repartition") == "delete"
     wait_until(lambda: trimmed(broker, f"{APPLICATION}-words-repartition") > 0, "what is counted is removed")
     second.check_runs()
+
+
+def test_the_streams_protocol_counts_exactly_once_through_failovers(broker, start_streams, counts):
+    def has_tasks(*expected):
+        with sync.Admin(broker.address) as admin:
+            group = admin.groups.describe([APPLICATION])[APPLICATION]
+        members = [] if isinstance(group, KafkaError) else group.members
+        return sorted((len(one.active_tasks), len(one.standby_tasks)) for one in members) == list(expected)
+
+    settings = ("group.protocol=streams", "processing.guarantee=exactly_once_v2")
+    first, second = (start_streams(*settings, f"application.server=127.0.0.1:{port}") for port in (1, 2))
+    sent = produce(broker, 100, start=0)
+    wait_until(lambda: has_tasks((2, 1), (2, 1)), "each process has two active tasks and a standby task")
+    counts.wait_for(sent, first)
+
+    sent += produce(broker, 100, start=100)
+    first.kill()
+    broker.kill()
+    broker.start()
+    sent += produce(broker, 100, start=200)
+    wait_until(lambda: has_tasks((4, 0)), "the survivor has all tasks")
+    counts.wait_for(sent, second)
+    assert counts.newest == sent
+    assert policy_of(broker, f"{APPLICATION}-counts-changelog") == "compact"

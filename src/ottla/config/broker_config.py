@@ -46,8 +46,6 @@ JAAS_OPTION: Final = "-Djava.security.auth.login.config="
 ADVERTISED: Final = "advertised.listeners"
 INTER_BROKER_LISTENER: Final = "inter.broker.listener.name"
 INTER_BROKER_PROTOCOL: Final = "security.inter.broker.protocol"
-REBALANCE_PROTOCOLS: Final = "group.coordinator.rebalance.protocols"
-SERVED_PROTOCOLS: Final = ("classic", "consumer")
 EVERY_DIRECTORY: Final = "*"
 LAST_CODEC: Final = 4
 """zstd; the codecs are numbered as in a batch's attributes."""
@@ -150,7 +148,7 @@ class BrokerConfig:
         warnings = [_unknown(name) for name in properties if not is_known_setting(name)]
         config = cls(raw, values, warnings)
         config._parse_listeners()
-        warnings += _without_effect(properties, config.listeners) + config._values_without_effect()
+        warnings += _without_effect(properties, config.listeners)
         config._check_consistency()
         return config
 
@@ -319,14 +317,6 @@ class BrokerConfig:
                 raise ConfigError(
                     f"{setting}: no listener has the name {wanted.upper()!r}; expected one of {', '.join(names)}"
                 )
-
-    def _values_without_effect(self) -> list[str]:
-        ignored = [name for name in self.items(REBALANCE_PROTOCOLS) if name not in SERVED_PROTOCOLS]
-        return (
-            [f"{REBALANCE_PROTOCOLS}: not supported: {', '.join(ignored)}"]
-            if ignored and REBALANCE_PROTOCOLS in self.raw
-            else []
-        )
 
     def _parse_advertised(self, protocols: Mapping[str, str]) -> None:
         """Determine each listener's advertised address. A wildcard host becomes the empty host."""

@@ -32,7 +32,7 @@ OWN_CLEANER_BUFFERS: Final = "No effect: the cleaner's memory follows from `log.
 NO_AVERAGES: Final = "No effect: the monitoring system computes averages."
 OWN_READS: Final = "No effect: Ottla sizes these reads itself."
 NO_BACKOFF: Final = "No effect: the request waits for the previous transaction to complete."
-NO_STREAMS_GROUPS: Final = "No effect: streams groups are not supported."
+NO_WARMUP: Final = "No effect: as in Kafka 4.4, no warm-up tasks are assigned."
 NO_CLIENT_METRICS: Final = "No effect: Ottla does not collect client metrics."
 NO_DELAY: Final = "No effect: files are deleted immediately."
 WITH_RECOVERY_POINTS: Final = "No effect: they are written with the recovery points."
@@ -209,7 +209,7 @@ BROKER: Final[Mapping[str, str]] = {
         "Maximum size in bytes of a buffer that the group coordinator keeps between writes. " + OWN_BUFFERS
     ),
     "group.coordinator.rebalance.protocols": (
-        "The enabled group protocols. `classic` is always enabled, and `consumer` if listed."
+        "The enabled group protocols. `classic` is always enabled, and `consumer` and `streams` if listed."
     ),
     "group.coordinator.threads": "Threads of the group coordinator. " + ONE_LOOP,
     "group.initial.rebalance.delay.ms": (
@@ -245,7 +245,7 @@ BROKER: Final[Mapping[str, str]] = {
     "group.share.min.record.lock.duration.ms": "Shortest lock, in milliseconds, that a share group may set.",
     "group.share.min.session.timeout.ms": "Shortest session timeout, in milliseconds, that a share group may set.",
     "group.share.persister.class.name": "Java class that keeps the state of share groups. " + NO_JAVA,
-    "group.streams.assignors": "Assignors that a streams group may name.",
+    "group.streams.assignors": "Assignors that a streams group may name. Ottla always uses `sticky`.",
     "group.streams.max.assignment.interval.ms": (
         "Longest assignment interval, in milliseconds, that a streams group may set."
     ),
@@ -253,7 +253,7 @@ BROKER: Final[Mapping[str, str]] = {
         "Longest heartbeat interval, in milliseconds, that a streams group may set."
     ),
     "group.streams.max.session.timeout.ms": "Longest session timeout, in milliseconds, that a streams group may set.",
-    "group.streams.max.size": "Maximum number of members of one streams group. " + NO_STREAMS_GROUPS,
+    "group.streams.max.size": "Maximum number of members of one streams group.",
     "group.streams.max.standby.replicas": (
         "Maximum number of standby replicas of each task that a streams group may set."
     ),
@@ -861,34 +861,28 @@ GROUP: Final[Mapping[str, str]] = {
     "share.record.lock.duration.ms": ("Duration in milliseconds of a consumer's acquisition lock on a record."),
     "share.renew.acknowledge.enable": "Whether a consumer may renew an acquisition lock.",
     "share.session.timeout.ms": ("Milliseconds without a heartbeat after which a member of a share group is removed."),
-    "streams.acceptable.recovery.lag": (
-        "Maximum lag in records at which a standby task counts as caught up. " + NO_STREAMS_GROUPS
-    ),
-    "streams.assignment.interval.ms": (
-        "Minimum time in milliseconds between assignments of a streams group. " + NO_STREAMS_GROUPS
-    ),
-    "streams.assignor.name": "Assignor that gives a streams group's tasks to its members. " + NO_STREAMS_GROUPS,
+    "streams.acceptable.recovery.lag": ("Maximum lag in records at which a standby task counts as caught up."),
+    "streams.assignment.interval.ms": ("Minimum time in milliseconds between assignments of a streams group."),
+    "streams.assignor.name": "Assignor that gives a streams group's tasks to its members.",
     "streams.assignor.offload.enable": (
         "Whether assignments of a streams group are computed off the coordinator's thread. " + ONE_LOOP
     ),
-    "streams.heartbeat.interval.ms": (
-        "Interval in milliseconds between heartbeats of a streams group's member. " + NO_STREAMS_GROUPS
-    ),
+    "streams.heartbeat.interval.ms": ("Interval in milliseconds between heartbeats of a streams group's member."),
     "streams.initial.rebalance.delay.ms": (
-        "Milliseconds that a new streams group waits for more members before its first assignment. " + NO_STREAMS_GROUPS
+        "Milliseconds that a new streams group waits for more members before its first assignment."
     ),
-    "streams.num.standby.replicas": "Standby replicas of each task of a streams group. " + NO_STREAMS_GROUPS,
+    "streams.num.standby.replicas": "Standby replicas of each task of a streams group.",
     "streams.num.warmup.replicas": (
-        "Maximum number of tasks of a streams group that warm up on another member at one time. " + NO_STREAMS_GROUPS
+        "Maximum number of tasks of a streams group that warm up on another member at one time. " + NO_WARMUP
     ),
     "streams.rack.aware.assignment.tags": (
-        "Client tags by which standby tasks of a streams group are spread. " + NO_STREAMS_GROUPS
+        "Client tags that streams group members are warned for lacking. As in Kafka 4.4, the assignor ignores them."
     ),
     "streams.session.timeout.ms": (
-        "Milliseconds without a heartbeat after which a member of a streams group is removed. " + NO_STREAMS_GROUPS
+        "Milliseconds without a heartbeat after which a member of a streams group is removed."
     ),
     "streams.task.offset.interval.ms": (
-        "Interval in milliseconds at which a streams group's members report task offsets. " + NO_STREAMS_GROUPS
+        "Interval in milliseconds at which a streams group's members report task offsets."
     ),
 }
 """Group settings."""

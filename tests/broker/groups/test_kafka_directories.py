@@ -17,7 +17,6 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
 from ottla.engine import Shard, StateRecord
-from ottla.errors import KafkaError
 from ottla.model import OFFSETS_TOPIC
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, decode_versioned
@@ -92,7 +91,6 @@ def describe(group: ClassicGroup) -> dict[str, Any]:
 
 
 def test_the_groups_are_those_that_kafka_lists(case: str, coordinator: GroupCoordinator) -> None:
-    """Of all kinds, those that are not served included."""
     listed = {
         group.group_id: (group.group_type.value, group.protocol_type, group.state_name)
         for group in coordinator.list_groups()
@@ -105,15 +103,17 @@ def test_the_groups_are_those_that_kafka_lists(case: str, coordinator: GroupCoor
     assert classic == set(classic_groups(case))
 
 
-def test_groups_that_are_not_served_are_not_deleted(case: str, coordinator: GroupCoordinator) -> None:
-    others = [name for name, group in expectation(case)["groups"].items() if group["type"] == "Streams"]
-    answers: list[KafkaError | None] = []
-    for name in others:
-        before = dict(coordinator.committed_offsets(name))
-        coordinator.delete_group(name, answers.append)
-        assert coordinator.committed_offsets(name) == before
-        assert coordinator.find(name) is not None
-    assert None not in answers and len(answers) == len(others)
+def test_streams_groups_would_rewrite_kafkas_records_unchanged(case, store, coordinator):
+    newest = dict(stored_records(store, shard_count(case)))
+    groups = coordinator.list_groups(types=["streams"])
+    assert groups or case != "groups"
+    for group in groups:
+        records = [group.epoch_record(group.group_epoch, group.metadata_hash), group.topology_record(group.topology)]
+        for member_id, member in group.members.items():
+            records += [member.subscription_record(group.group_id), member.assignment_record(group.group_id)]
+            records.append(group.target_record(member_id, group.target_of(member_id)))
+        for key, value in map(encode_group_record, records):
+            assert value == newest[key]
 
 
 def test_states_protocols_members_and_assignments_are_kafkas(case: str, coordinator: GroupCoordinator) -> None:

@@ -31,13 +31,16 @@ from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatReply, check_heartbeat
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
-from ottla.broker.groups.group_settings import GroupSettings
+from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offset_commits import OffsetCommits
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.share.offsets import CreateCalls
 from ottla.broker.groups.share.service import ShareProtocol
+from ottla.broker.groups.streams.group import StreamsGroup
+from ottla.broker.groups.streams.requests import StreamsHeartbeat, StreamsOutcome
+from ottla.broker.groups.streams.service import StreamsProtocol
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.shards import ShardLog, ShardServices, ShardSet
@@ -49,7 +52,6 @@ from ottla.errors import (
     InvalidSessionTimeout,
     KafkaError,
     UnknownServerError,
-    UnsupportedVersion,
 )
 from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 
@@ -62,6 +64,7 @@ class _Protocols:
     classic: ClassicProtocol
     consumer: ConsumerProtocol
     share: ShareProtocol
+    streams: StreamsProtocol
     offset_commits: OffsetCommits
     classic_members: ClassicMembers
     """Consumer group members that use the classic protocol."""
@@ -101,11 +104,12 @@ class GroupCoordinator:
         classic = ClassicProtocol(shard, self._services)
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
         share = ShareProtocol(shard, self._services, self._settings, self._topics, self._share_calls)
+        streams = StreamsProtocol(shard, self._services, self._settings, self._topics)
         offset_commits = OffsetCommits(shard, self._services)
         if not self._is_read_only:
             shard.on_loaded(offset_commits.schedule_expiry)
         return _Protocols(
-            shard, classic, consumer, share, offset_commits, ClassicMembers(shard, self._services, consumer)
+            shard, classic, consumer, share, streams, offset_commits, ClassicMembers(shard, self._services, consumer)
         )
 
     def _on_takeover(self, protocols: _Protocols) -> Steps[None]:
@@ -150,12 +154,11 @@ class GroupCoordinator:
             protocols.classic_members.join(group, request, reply)
 
     def _consumer_group_to_join(self, protocols: _Protocols, group_id: str) -> ConsumerGroup | None:
-        """Return the consumer group that a classic member joins. An empty one is replaced by a classic group."""
-        group = protocols.consumer.find(group_id)
-        if group is None or not group.is_empty:
-            return group
-        protocols.shard.commit(group.tombstones())
-        return None
+        """Return the consumer group that a classic member joins. An empty consumer or streams group is replaced."""
+        group = protocols.consumer.find(group_id) or protocols.streams.find(group_id)
+        if group is not None and group.is_empty:
+            protocols.shard.commit(group.tombstones())
+        return protocols.consumer.find(group_id)
 
     def sync(self, request: SyncRequest, reply: SyncReply) -> None:
         """Handle SyncGroup; `reply` is called once the leader has sent the assignment."""
@@ -211,7 +214,7 @@ class GroupCoordinator:
     def consumer_heartbeat(self, beat: Heartbeat, reply: HeartbeatReply) -> None:
         """Handle ConsumerGroupHeartbeat; `reply` is called once the result is durable."""
         try:
-            self._check_consumer_groups_are_served()
+            self._settings.check_protocol_is_served(GroupType.CONSUMER, GROUP_VERSION)
             check_heartbeat(beat, self._settings.assignors)
             protocols = self.shards.for_key(beat.group_id)
         except KafkaError as error:
@@ -225,16 +228,25 @@ class GroupCoordinator:
         Raises `GroupIdNotFound` (also for another group type), `NotCoordinator`, or `UnsupportedVersion` if the
         consumer protocol is disabled.
         """
-        self._check_consumer_groups_are_served()
+        self._settings.check_protocol_is_served(GroupType.CONSUMER, GROUP_VERSION)
         if not group_id:
             raise InvalidGroupId
         return describe_consumer_group(
             self.shards.for_key(group_id).consumer.get(group_id), self._topics, self._settings
         )
 
-    def _check_consumer_groups_are_served(self) -> None:
-        if not self._settings.are_consumer_groups_served:
-            raise UnsupportedVersion("the consumer group protocol is disabled; use group.protocol=classic")
+    # -- streams and share groups ---------------------------------------------------------------------------------
+
+    def streams_heartbeat(self, beat: StreamsHeartbeat) -> Steps[StreamsOutcome]:
+        """Handle StreamsGroupHeartbeat and wait until the result is durable. Raises the error for the member."""
+        self._settings.check_protocol_is_served(GroupType.STREAMS, STREAMS_VERSION)
+        beat.check()
+        return (yield from self.shards.for_key(beat.group_id).streams.heartbeat(beat))
+
+    def describe_streams(self, group_id: str) -> StreamsGroup:
+        """Return a streams group. Raises as `describe_consumer`."""
+        self._settings.check_protocol_is_served(GroupType.STREAMS, STREAMS_VERSION)
+        return self._protocols_for_member(group_id).streams.get(group_id)
 
     def share(self, group_id: str) -> ShareProtocol:
         """Return what serves a share group. Raises `UnsupportedVersion`, `InvalidGroupId`, or as `ShardSet.get`."""
@@ -313,14 +325,13 @@ class GroupCoordinator:
     # -- groups as a whole ----------------------------------------------------------------------------------------
 
     def list_groups(self, states: Iterable[str] = (), types: Iterable[str] = ()) -> list[Group]:
-        """Return the groups that match the case-insensitive filters. Groups of unknown types are omitted."""
+        """Return the groups that match the case-insensitive filters."""
         wanted_states = {state.lower() for state in states}
         wanted_types = {group_type.lower() for group_type in types}
         return [
             group
             for group in self.groups()
-            if group.group_type is not GroupType.UNKNOWN
-            and (not wanted_states or group.state_name.lower() in wanted_states)
+            if (not wanted_states or group.state_name.lower() in wanted_states)
             and (not wanted_types or group.group_type.lower() in wanted_types)
         ]
 

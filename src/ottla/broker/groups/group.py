@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
-from ottla.broker.groups.assignors import TopicIdPartition
+from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 
@@ -21,8 +21,6 @@ class GroupType(StrEnum):
     CONSUMER = "consumer"
     SHARE = "share"
     STREAMS = "streams"
-    UNKNOWN = "unknown"
-    """A type introduced by a newer Kafka; never listed."""
 
 
 class MemberClaim(NamedTuple):
@@ -63,7 +61,7 @@ class Group(Protocol):
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
         """Raise if the claimed member may not commit offsets now."""
 
-    def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
+    def check_committed_partitions(self, claim: MemberClaim, offsets: Iterable[OffsetToCommit]) -> None:
         """Raise unless the claimed member may commit all of these partitions."""
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:

@@ -12,6 +12,7 @@ from ottla.config.group_settings import within_bounds
 from ottla.config.resource_type import ResourceType
 from ottla.errors import UnsupportedVersion
 
+STREAMS_VERSION: Final = "streams.version"
 SHARE_VERSION: Final = "share.version"
 GROUP_VERSION: Final = "group.version"
 """Level 1 of this feature enables the consumer protocol."""
@@ -32,11 +33,18 @@ class GroupSettings:
         own = self._view.configs(ResourceType.GROUP, group_id).get(setting)
         return broker_value(f"group.{setting}") if own is None else within_bounds(setting, int(own), broker_value)
 
-    @property
-    def are_consumer_groups_served(self) -> bool:
-        """Whether both the feature level and the settings enable the consumer protocol."""
+    def items(self, group_id: str, setting: str) -> Sequence[str]:
+        """Return a group's list setting, or the broker's `group.<setting>`."""
+        own = self._view.configs(ResourceType.GROUP, group_id).get(setting)
+        if own is None:
+            return self._broker.values.items(f"group.{setting}")
+        return [item.strip() for item in own.split(",") if item.strip()]
+
+    def check_protocol_is_served(self, protocol: str, feature: str) -> None:
+        """Raise `UnsupportedVersion` unless both the settings and the feature level enable a rebalance protocol."""
         protocols = self._broker.values.items("group.coordinator.rebalance.protocols")
-        return self._view.features.get(GROUP_VERSION, 0) > 0 and "consumer" in (name.lower() for name in protocols)
+        if not self._view.features.get(feature) or protocol not in map(str.lower, protocols):
+            raise UnsupportedVersion(f"the {protocol} group protocol is disabled; use group.protocol=classic")
 
     def check_share_groups_are_served(self) -> None:
         if not self._view.features.get(SHARE_VERSION):

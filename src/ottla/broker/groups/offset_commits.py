@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_topics import GroupTopics
@@ -33,7 +32,7 @@ from ottla.errors import (
     OffsetMetadataTooLarge,
     RecordListTooLarge,
 )
-from ottla.model import ZERO_TOPIC_ID, ProducerIdentity, TopicId, TopicPartition
+from ottla.model import ZERO_TOPIC_ID, ProducerIdentity, TopicPartition
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 _log = logging.getLogger(__name__)
@@ -75,7 +74,7 @@ class OffsetCommits:
         group = self._shard.groups.get(group_id)
         if group is not None:
             group.check_offset_commit(claim, is_transactional=producer is not None)
-            group.check_committed_partitions(claim, [_with_id(one) for one in offsets])
+            group.check_committed_partitions(claim, offsets)
             if producer is None:
                 group.touch(claim.member_id)
         elif claim.epoch >= 0:
@@ -205,7 +204,3 @@ class OffsetCommits:
                 self._shard.commit(records[start : start + RECORDS_PER_BATCH])
         except KafkaError:
             _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.log)})
-
-
-def _with_id(offset: OffsetToCommit) -> TopicIdPartition:
-    return TopicIdPartition(TopicId(offset.topic_id), offset.partition.partition)

@@ -3,25 +3,16 @@
 `commit` appends records as one batch and replays them at once, so the next decision sees them; responses wait in
 `when_durable`. Loading replays the newest record of each key. Each group type registers its own record types.
 
-Records of unknown types stay in the log, and their group becomes a `ForeignGroup`. An unreadable record of a known type
-fails the load, as in Kafka: skipping it could rewind a group's offsets.
+As in Kafka, records of unknown types are skipped and stay in the log. An unreadable record of a known type fails the
+load, because skipping it could rewind a group's offsets.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from ottla.broker.groups.foreign import (
-    GROUP_AT,
-    SERVED_TYPES,
-    TYPE_BYTES,
-    ForeignGroup,
-    StoredRecord,
-    group_id_in,
-    record_type,
-)
 from ottla.broker.groups.group import Group
 from ottla.broker.groups.offsets import CommittedOffsets
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, Done, ShardLog
@@ -42,6 +33,10 @@ from ottla.protocol.schema import Message
 
 _log = logging.getLogger(__name__)
 
+TYPE_BYTES: Final = 2
+GROUP_AT: Final = 4
+KNOWN_TYPES: Final = frozenset(range(24)) - {9, 18}
+"""Types 9 and 18 were written only by previews of share and streams groups."""
 OFFSET_TYPE: Final = b"\x01"
 GROUP_TYPES: Final = (b"\x02", b"\x03", b"\x0b", b"\x11")
 """Record types of the group-level keys of classic, consumer, share and streams groups."""
@@ -119,7 +114,6 @@ class GroupShard:
 
     def _replay_all(self, stored: RecordsByKey, producer_id: int) -> Steps[None]:
         offsets = []
-        foreign = ForeignRecords()
         for count, (key, (record_offset, value)) in enumerate(stored.items(), 1):
             if count % RECORDS_PER_STEP == 0:
                 yield
@@ -127,14 +121,8 @@ class GroupShard:
                 continue
             if key[1:TYPE_BYTES] == OFFSET_TYPE:
                 offsets.append((key, record_offset, value))
-                continue
-            record = self._decode(key, value, record_offset)
-            if isinstance(record, CoordinatorRecord) and record_type(key) in SERVED_TYPES:
+            elif (record := self._decode(key, value, record_offset)) is not None:
                 self._replay(record, record_offset, producer_id)
-            else:
-                foreign.take(key, record)
-        for group in foreign.groups():
-            self.groups.setdefault(group.group_id, group)
         for count, (key, record_offset, value) in enumerate(offsets, 1):
             if count % RECORDS_PER_STEP == 0:
                 yield
@@ -143,7 +131,7 @@ class GroupShard:
                 self.offsets.replay_stored(fields, record_offset=record_offset, producer_id=producer_id)
                 if fields[0] not in self.groups:
                     self.groups[fields[0]] = self._make_simple_group(fields[0])
-            elif isinstance(record := self._decode(key, value, record_offset), CoordinatorRecord):
+            elif (record := self._decode(key, value, record_offset)) is not None:
                 self._replay(record, record_offset, producer_id)
 
     def close(self) -> None:
@@ -152,16 +140,18 @@ class GroupShard:
             group.close()
         self.groups.clear()
 
-    def _decode(self, key: bytes, value: bytes, record_offset: int) -> StoredRecord | None:
-        """Decode a record. If it is unreadable, raise `DecodeError` for a supported type, else return None."""
+    def _decode(self, key: bytes, value: bytes, record_offset: int) -> CoordinatorRecord | None:
+        """Decode a record, or return None for an unknown type. Raises `DecodeError`."""
+        if int.from_bytes(key[:TYPE_BYTES], "big") not in KNOWN_TYPES:
+            _log.warning(
+                "skipping a record of an unknown type", extra={"shard": str(self.log), "offset": record_offset}
+            )
+            return None
         try:
             record = decode_group_record(key, value)
-            if record_type(key) in SERVED_TYPES and isinstance(record, RawCoordinatorRecord):
+            if isinstance(record, RawCoordinatorRecord):
                 raise DecodeError(f"unknown version of record type {record.record_type}")
         except DecodeError as error:
-            if record_type(key) not in SERVED_TYPES:
-                _log.warning("skipping an unreadable record", extra={"shard": str(self.log), "error": error})
-                return None
             raise DecodeError(
                 f"the record of offset {record_offset} cannot be read: {error} (a newer broker may have written it; "
                 "inspect it with `ottla dump-log`)"
@@ -178,30 +168,6 @@ class GroupShard:
         replay = self._replays.get(type(key))
         if replay is not None:
             replay(record)
-
-
-class ForeignRecords:
-    """The records of unsupported group types, by group."""
-
-    __slots__ = ("_records", "_types")
-
-    def __init__(self) -> None:
-        self._types: dict[str, set[int]] = {}
-        self._records: dict[str, list[StoredRecord]] = {}
-
-    def take(self, key: bytes, record: StoredRecord | None) -> None:
-        """Add a record (None if undecodable). Records without a readable group id are ignored."""
-        group_id = group_id_in(key)
-        if group_id is not None:
-            self._types.setdefault(group_id, set()).add(record_type(key))
-            records = self._records.setdefault(group_id, [])
-            if record is not None:
-                records.append(record)
-
-    def groups(self) -> Iterator[ForeignGroup]:
-        """Yield the groups that the records belong to."""
-        for group_id, types in self._types.items():
-            yield ForeignGroup(group_id, types, self._records[group_id])
 
 
 RecordsByKey = dict[bytes, tuple[int, bytes | None]]

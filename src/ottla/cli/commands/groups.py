@@ -23,7 +23,7 @@ from ottla.cli.common.output import (
     say,
 )
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.groups import SHARE, GroupDescription, MemberDescription, PartitionLag
+from ottla.client.admin.groups import SHARE, STREAMS, GroupDescription, MemberDescription, PartitionLag
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -254,8 +254,9 @@ def _find_members(group: GroupDescription, names: Sequence[str]) -> list[MemberD
 
 
 def _print_members(group: GroupDescription) -> None:
+    task_columns = ["active tasks", "standby tasks"] if group.group_type == STREAMS else []
     print_table(
-        ["member", "instance", "client", "host", "epoch", "assignment"],
+        ["member", "instance", "client", "host", "epoch", "assignment", *task_columns],
         [
             (
                 member.member_id,
@@ -264,6 +265,7 @@ def _print_members(group: GroupDescription) -> None:
                 member.client_host,
                 member.member_epoch,
                 None if member.assignment is None else " ".join(map(str, sorted(member.assignment))),
+                *(" ".join(tasks) for tasks in (member.active_tasks, member.standby_tasks) if tasks is not None),
             )
             for member in group.members
         ],

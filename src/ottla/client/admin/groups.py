@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
+from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -24,7 +25,7 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import decode_versioned
-from ottla.protocol.messages import share_group_describe
+from ottla.protocol.messages import share_group_describe, streams_group_describe
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -53,6 +54,7 @@ DEAD: Final = "Dead"
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
 SHARE: Final = "share"
+STREAMS: Final = "streams"
 
 
 class GroupListing(NamedTuple):
@@ -77,6 +79,9 @@ class MemberDescription:
     target: Sequence[TopicPartition] | None = None
     """The target assignment, in KIP-848 groups."""
     speaks_classic: bool = False
+    active_tasks: Sequence[str] | None = None
+    """In streams groups, task ids such as `0_3`. `assignment` holds their input partitions."""
+    standby_tasks: Sequence[str] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,7 +152,7 @@ class Groups:
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
         link = CoordinatorLink(self._cluster, group_id)
         try:
-            for describe in (self._describe_consumer, self._describe_share):
+            for describe in (self._describe_consumer, self._describe_share, self._describe_streams):
                 with suppress(GroupIdNotFound, UnsupportedVersion):  # another type, or a broker without this one
                     return await describe(link)
             return await self._describe_classic(link)
@@ -173,6 +178,17 @@ class Groups:
         group = response.groups[0]
         raise_error(group.error_code, group.error_message)
         return _described_share(group)
+
+    async def _describe_streams(self, link: CoordinatorLink) -> GroupDescription:
+        response = await link.call(
+            ApiKey.STREAMS_GROUP_DESCRIBE,
+            streams_group_describe.StreamsGroupDescribeRequest(group_ids=[link.key]),
+            streams_group_describe.StreamsGroupDescribeResponse,
+            lambda it: it.groups[0].error_code,
+        )
+        group = response.groups[0]
+        raise_error(group.error_code, group.error_message)
+        return _described_streams(group, await TaskInputs.fetch(self._cluster, group.topology))
 
     async def _describe_classic(self, link: CoordinatorLink) -> GroupDescription:
         request = DescribeGroupsRequest(groups=[link.key])
@@ -384,6 +400,32 @@ def _described_share(group: share_group_describe.DescribedGroup) -> GroupDescrip
                 client_host=member.client_host,
                 assignment=_flat(member.assignment),
                 member_epoch=member.member_epoch,
+            )
+            for member in group.members
+        ],
+    )
+
+
+def _described_streams(group: streams_group_describe.DescribedGroup, inputs: TaskInputs) -> GroupDescription:
+    return GroupDescription(
+        group_id=group.group_id,
+        group_type=STREAMS,
+        state=group.group_state,
+        protocol_type=STREAMS,
+        assignor=group.assignor_name or "",
+        group_epoch=group.group_epoch,
+        assignment_epoch=group.assignment_epoch,
+        members=[
+            MemberDescription(
+                member_id=member.member_id,
+                instance_id=member.instance_id,
+                client_id=member.client_id,
+                client_host=member.client_host,
+                assignment=inputs.partitions(member.assignment.active_tasks),
+                target=inputs.partitions(member.target_assignment.active_tasks),
+                member_epoch=member.member_epoch,
+                active_tasks=task_ids(member.assignment.active_tasks),
+                standby_tasks=task_ids([*member.assignment.standby_tasks, *member.assignment.warmup_tasks]),
             )
             for member in group.members
         ],

@@ -101,9 +101,12 @@ HANDLERS: Final[dict[ApiKey, str]] = {
     ApiKey.WRITE_SHARE_GROUP_STATE: "share_state.handle",
     ApiKey.DELETE_SHARE_GROUP_STATE: "share_state.handle",
     ApiKey.READ_SHARE_GROUP_STATE_SUMMARY: "share_state.handle",
+    ApiKey.STREAMS_GROUP_HEARTBEAT: "streams_group_heartbeat.handle",
+    ApiKey.STREAMS_GROUP_DESCRIBE: "streams_group_describe.handle",
     ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: "share_group_offsets.describe",
     ApiKey.ALTER_SHARE_GROUP_OFFSETS: "share_group_offsets.alter",
     ApiKey.DELETE_SHARE_GROUP_OFFSETS: "share_group_offsets.delete",
+    ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: "streams_group_describe.handle_description_update",
     ApiKey.UNREGISTER_CONTROLLER: "unregister_controller.handle",
 }
 """The module in `handlers` and the function for every supported API except ApiVersions."""

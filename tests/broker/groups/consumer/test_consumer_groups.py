@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from ottla.broker.groups.consumer.group import ConsumerState
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.ownership import GroupState
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.errors import (
     FencedInstanceId,
@@ -54,7 +54,7 @@ def test_the_first_member_gets_everything_in_epoch_two(bench: ConsumerBench) -> 
     assert member.answer.member_epoch == 2
     assert member.answer.heartbeat_interval_ms == 5000
     assert member.reads("t") == [0, 1, 2, 3]
-    assert bench.consumer_group().state is ConsumerState.STABLE
+    assert bench.consumer_group().state is GroupState.STABLE
 
 
 def test_a_second_member_waits_until_the_first_has_given_up(bench: ConsumerBench) -> None:
@@ -70,7 +70,7 @@ def test_a_second_member_waits_until_the_first_has_given_up(bench: ConsumerBench
     second.beat()
 
     assert second.reads("t") == [2, 3]
-    assert bench.consumer_group().state is ConsumerState.STABLE
+    assert bench.consumer_group().state is GroupState.STABLE
 
 
 def test_who_joins_says_all_there_is_to_say(bench: ConsumerBench) -> None:
@@ -215,7 +215,7 @@ def test_partitions_that_are_added_are_shared_without_a_double_owner(bench: Cons
         owners([first, second], "t")
 
     assert len(owners([first, second], "t")) == 8
-    assert bench.consumer_group().state is ConsumerState.STABLE
+    assert bench.consumer_group().state is GroupState.STABLE
 
 
 def test_a_deleted_topic_is_taken_away_and_one_of_its_name_is_another(bench: ConsumerBench) -> None:
@@ -356,7 +356,7 @@ def test_a_group_that_all_have_left_is_empty_and_keeps_its_epoch(bench: Consumer
     assert member.leave().answer.member_epoch == -1
 
     group = bench.consumer_group()
-    assert (group.state, group.group_epoch, group.assignment_epoch) == (ConsumerState.EMPTY, 3, 3)
+    assert (group.state, group.group_epoch, group.assignment_epoch) == (GroupState.EMPTY, 3, 3)
     assert bench.consumer("b", "t").join().epoch == 4
 
 
@@ -422,7 +422,7 @@ def test_targets_are_computed_at_most_once_per_interval() -> None:
     first = bench.consumer("a", "t").join()
     second = bench.consumer("b", "t").join()
     group = bench.consumer_group()
-    assert (group.state, group.group_epoch, group.assignment_epoch) == (ConsumerState.ASSIGNING, 3, 2)
+    assert (group.state, group.group_epoch, group.assignment_epoch) == (GroupState.ASSIGNING, 3, 2)
     assert (second.epoch, second.owned) == (2, frozenset())
 
     bench.advance(1)

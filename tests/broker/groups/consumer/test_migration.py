@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ottla.broker.groups.classic.group import ClassicState
-from ottla.broker.groups.consumer.group import ConsumerState
 from ottla.broker.groups.group import MemberClaim
+from ottla.broker.groups.modern.ownership import GroupState
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.errors import (
     FencedInstanceId,
@@ -91,7 +91,7 @@ def test_an_upgrade_keeps_what_members_have_until_the_new_one_needs_it(bench: Co
     rejoin(second, 2)
     newcomer.beat()
     assert newcomer.reads("t") == [3]
-    assert bench.consumer_group().state is ConsumerState.STABLE
+    assert bench.consumer_group().state is GroupState.STABLE
     assert (first.heartbeat(), second.heartbeat()) == (None, None)
 
 
@@ -299,4 +299,4 @@ def test_members_of_both_kinds_leave_through_leave_group(bench: ConsumerBench) -
     assert list(bench.consumer_group().members) == ["n"]
     assert bench.member(member_id=resident.member_id).leave() is None
 
-    assert bench.consumer_group().state is ConsumerState.EMPTY
+    assert bench.consumer_group().state is GroupState.EMPTY

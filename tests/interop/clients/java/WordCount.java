@@ -11,7 +11,7 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
 
 /**
- * Counts words with Kafka Streams, without transactions: WordCount ADDRESS LINES_TOPIC COUNTS_TOPIC APPLICATION_ID STATE_FOLDER.
+ * Counts words with Kafka Streams: WordCount ADDRESS LINES_TOPIC COUNTS_TOPIC APPLICATION_ID STATE_FOLDER [NAME=VALUE]...
  * Prints a line for each state it comes to; runs until it is ended.
  */
 public final class WordCount {
@@ -32,7 +32,9 @@ public final class WordCount {
             .toStream()
             .to(counts, Produced.with(Serdes.String(), Serdes.Long()));
 
-        KafkaStreams streams = new KafkaStreams(builder.build(), settings(address, words[3], words[4]));
+        Properties settings = settings(address, words[3], words[4]);
+        Arrays.stream(words).skip(5).map(word -> word.split("=", 2)).forEach(pair -> settings.put(pair[0], pair[1]));
+        KafkaStreams streams = new KafkaStreams(builder.build(), settings);
         streams.setStateListener((state, before) -> System.out.println(state));
         Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.classic.requests import (
     AssignmentProtocol,
     JoiningMember,
@@ -25,6 +24,7 @@ from ottla.broker.groups.classic.requests import (
     SyncReply,
 )
 from ottla.broker.groups.group import GroupType, MemberClaim
+from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import (
     FencedInstanceId,
@@ -226,7 +226,7 @@ class ClassicGroup:
         if not is_transactional and self.state is ClassicState.COMPLETING_REBALANCE:
             raise RebalanceInProgress
 
-    def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
+    def check_committed_partitions(self, claim: MemberClaim, offsets: Iterable[OffsetToCommit]) -> None:
         """Allow any partition: assignments are opaque to the broker."""
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:

@@ -24,11 +24,12 @@ from ottla.broker.groups.classic.requests import (
 )
 from ottla.broker.groups.consumer.classic_codec import decode_subscription, encode_assignment, owned_partitions
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
-from ottla.broker.groups.consumer.heartbeat import advance, join_member
+from ottla.broker.groups.consumer.heartbeat import advance
 from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.membership import take_over_instance
 from ottla.broker.groups.shard import GroupShard
 from ottla.errors import (
     FencedInstanceId,
@@ -75,7 +76,9 @@ class ClassicMembers:
         if request.member_id and instance_id is not None:
             group.get_static_member(instance_id, request.member_id)
         draft = Draft(group)
-        before = join_member(draft, request.member_id or self._new_id(request), instance_id, is_classic=True)
+        member_id = request.member_id or self._new_id(request)
+        take_over_instance(draft, member_id, instance_id, is_classic=True)
+        before = draft.group.member_or_new(member_id)
         try:
             subscription = decode_subscription(request.protocols[0].metadata)
         except DecodeError as error:

@@ -50,7 +50,7 @@ def describe_consumer_group(
         members=[
             DescribedMember(
                 member=member,
-                assigned=_assigned_topics(member.partitions, topics),
+                assigned=_assigned_topics(member.owned, topics),
                 target=_assigned_topics(group.target_of(member_id), topics),
             )
             for member_id, member in sorted(group.members.items())

@@ -9,22 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Final
 
-from ottla.broker.groups.assignors import NO_PARTITIONS, Assignment, TopicIdPartition
+from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.consumer.member import ConsumerMember, by_topic, of_topics
 from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, pattern_key
-from ottla.broker.groups.group import GroupType, MemberClaim
-from ottla.broker.groups.modern.group import ModernGroup, RecordKeys
+from ottla.broker.groups.group import GroupType
+from ottla.broker.groups.modern.group import RecordKeys
 from ottla.broker.groups.modern.member import VALUE_VERSION
+from ottla.broker.groups.modern.ownership import OwnerGroup
+from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.groups.shard import tombstone
-from ottla.errors import (
-    IllegalGeneration,
-    KafkaError,
-    StaleMemberEpoch,
-    UnsupportedVersion,
-)
+from ottla.model import TopicId
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import (
     ConsumerGroupCurrentMemberAssignmentKey,
@@ -44,17 +40,8 @@ from ottla.protocol.internal.group_records import (
 PROTOCOL_TYPE: Final = "consumer"
 
 
-class ConsumerState(StrEnum):
-    """Group states, with Kafka's names."""
-
-    EMPTY = "Empty"
-    ASSIGNING = "Assigning"
-    RECONCILING = "Reconciling"
-    STABLE = "Stable"
-
-
 @dataclass(eq=False)
-class ConsumerGroup(ModernGroup[ConsumerMember, Assignment]):
+class ConsumerGroup(OwnerGroup[ConsumerMember, TopicIdPartition]):
     """A consumer group. It may contain classic members during online migration."""
 
     TYPE = GroupType.CONSUMER
@@ -67,59 +54,16 @@ class ConsumerGroup(ModernGroup[ConsumerMember, Assignment]):
         ConsumerGroupRegularExpressionKey,
     )
 
-    holders: dict[TopicIdPartition, str] = field(default_factory=dict)
-    """The current owner of each partition, including partitions pending revocation."""
     patterns: dict[str, MatchedTopics] = field(default_factory=dict)
     """The topics matched by each subscription pattern."""
 
     # -- the Group interface ----------------------------------------------------------------------------------------
 
-    @property
-    def state(self) -> ConsumerState:
-        if not self.members:
-            return ConsumerState.EMPTY
-        if self.group_epoch > self.assignment_epoch:
-            return ConsumerState.ASSIGNING
-        if all(member.is_reconciled_to(self.assignment_epoch) for member in self.members.values()):
-            return ConsumerState.STABLE
-        return ConsumerState.RECONCILING
-
-    @property
-    def state_name(self) -> str:
-        return self.state.value
-
     def is_subscribed_to(self, topic: str) -> bool:
         return any(topic in self.topics_of(member) for member in self.members.values())
 
-    def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
-        """Raise if the commit is not allowed. An empty group accepts commits from non-members."""
-        is_non_member = claim.epoch < 0 and not claim.member_id and claim.group_instance_id is None
-        if (claim.epoch < 0 and self.is_empty) or (is_transactional and is_non_member):
-            return
-        member = self.get_member(claim.member_id)
-        if member.classic is None and not is_transactional and not claim.knows_member_epochs:
-            raise UnsupportedVersion("members of a consumer group must use OffsetCommit v9 or later")
-        if claim.epoch > member.member_epoch:
-            raise _stale(member, claim.epoch)
-
-    def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
-        """Reject a commit from an earlier epoch, unless the member has owned the partitions ever since."""
-        member = self.members.get(claim.member_id)
-        if member is None or claim.epoch >= member.member_epoch:
-            return
-        if not all(member.may_commit(partition, claim.epoch) for partition in partitions):
-            raise _stale(member, claim.epoch)
-
-    def check_offset_fetch(self, claim: MemberClaim) -> None:
-        """Validate the member epoch, if the request claims membership."""
-        if claim.epoch < 0 and not claim.member_id:
-            return
-        member = self.get_member(claim.member_id)
-        if claim.epoch != member.member_epoch:
-            raise _stale(member, claim.epoch)
-
-    def check_offset_delete(self) -> None:
-        """Allow the request: subscriptions are known, so each topic is checked separately."""
+    def owned_since(self, member: ConsumerMember, offset: OffsetToCommit) -> int | None:
+        return member.assigned.get(TopicIdPartition(TopicId(offset.topic_id), offset.partition.partition))
 
     # -- members --------------------------------------------------------------------------------------------------
 
@@ -195,13 +139,6 @@ class ConsumerGroup(ModernGroup[ConsumerMember, Assignment]):
     def read_target(self, value: ConsumerGroupTargetAssignmentMemberValue) -> Assignment:
         return of_topics((topic.topic_id, topic.partitions) for topic in value.topic_partitions)
 
-    def on_reassigned(self, old: ConsumerMember, new: ConsumerMember | None) -> None:
-        for partition in old.partitions:
-            if self.holders.get(partition) == old.member_id:
-                del self.holders[partition]
-        if new is not None:
-            self.holders |= dict.fromkeys(new.partitions, new.member_id)
-
     def replay_extra(
         self, key: ConsumerGroupRegularExpressionKey, value: ConsumerGroupRegularExpressionValue | None
     ) -> None:
@@ -211,12 +148,3 @@ class ConsumerGroup(ModernGroup[ConsumerMember, Assignment]):
             self.patterns[key.regular_expression] = MatchedTopics(
                 frozenset(value.topics), value.version, value.timestamp
             )
-
-    def target_of(self, member_id: str) -> Assignment:
-        return self.targets.get(member_id, NO_PARTITIONS)
-
-
-def _stale(member: ConsumerMember, epoch: int) -> KafkaError:
-    """Return the epoch mismatch error of the member's protocol."""
-    kind = StaleMemberEpoch if member.classic is None else IllegalGeneration
-    return kind(f"member {member.member_id} is in epoch {member.member_epoch}, not {epoch}")

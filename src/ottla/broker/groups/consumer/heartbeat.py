@@ -2,7 +2,7 @@
 
 A `Draft` replays each record as it is added, so later steps see earlier ones. A heartbeat has five steps:
 
-1. Find and validate the member.
+1. Find and validate the member (`modern.membership`).
 2. Update its metadata and subscription.
 3. Bump the group epoch if subscriptions or topics changed.
 4. Compute a new target assignment if needed, at most once per assignment interval.
@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from ottla.broker.groups.assignors import ASSIGNORS, AssignableMember, TopicIdPartition
 from ottla.broker.groups.consumer.group import ConsumerGroup
@@ -25,12 +24,10 @@ from ottla.broker.groups.consumer.topic_patterns import MatchedTopics, check_pat
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.draft import Draft, check_size, is_assignment_due, maybe_raise_epoch, set_targets
 from ottla.broker.groups.modern.group import UNKNOWN_VERSION
-from ottla.broker.groups.modern.member import JOIN_EPOCH, STATIC_LEAVE_EPOCH
+from ottla.broker.groups.modern.membership import admit, newer
 from ottla.broker.groups.shard import tombstone
-from ottla.errors import FencedMemberEpoch, InvalidRegularExpression, UnreleasedInstanceId
+from ottla.errors import InvalidRegularExpression
 from ottla.model import TopicId
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,19 +50,15 @@ def decide_heartbeat(
 ) -> tuple[ConsumerMember, ConsumerMember]:
     """Apply a heartbeat and return the member before and after it. Raises the error for the member."""
     check_size(draft.group, beat.member_id, context.max_size)
-    before = _find_member(draft, beat)
+    admit(draft, beat)
+    before = draft.group.member_or_new(beat.member_id)
     updated = replace(
-        before,
-        instance_id=_newer(beat.instance_id, before.instance_id),
-        rack_id=_newer(beat.rack_id, before.rack_id),
-        client_id=beat.client_id,
-        client_host=beat.client_host,
-        rebalance_timeout_ms=_newer(beat.rebalance_timeout_ms, before.rebalance_timeout_ms),
+        beat.update(before),
         subscribed_topics=before.subscribed_topics
         if beat.subscribed_topics is None
         else frozenset(beat.subscribed_topics),
-        subscribed_pattern=_newer(beat.subscribed_pattern, before.subscribed_pattern),
-        server_assignor=_newer(beat.server_assignor, before.server_assignor),
+        subscribed_pattern=newer(beat.subscribed_pattern, before.subscribed_pattern),
+        server_assignor=newer(beat.server_assignor, before.server_assignor),
         classic=None,
     )
     return before, advance(draft, before, updated, beat.owned, context)
@@ -95,59 +88,6 @@ def advance(
     maybe_raise_epoch(draft, context.topics, is_due=has_new_topics or has_new_assignor)
     _maybe_assign(draft, context)
     return _reconcile(draft, updated, owned, context, is_changed=has_new_names or has_new_pattern)
-
-
-def _newer(updated: T | None, known: T) -> T:
-    return known if updated is None else updated
-
-
-# -- 1. find the member ------------------------------------------------------------------------------------------------
-
-
-def _find_member(draft: Draft[ConsumerGroup], beat: Heartbeat) -> ConsumerMember:
-    if beat.member_epoch == JOIN_EPOCH:
-        return join_member(draft, beat.member_id, beat.instance_id)
-    member = draft.group.get_claimed_member(beat.member_id, beat.instance_id)
-    _check_epoch(member, beat)
-    return member
-
-
-def join_member(
-    draft: Draft[ConsumerGroup], member_id: str, instance_id: str | None, *, is_classic: bool = False
-) -> ConsumerMember:
-    """Return the joining member: new, rejoining, or replacing a static member.
-
-    Raises `UnreleasedInstanceId` if the static member has not left, unless either side uses the classic protocol, which
-    has no temporary leave.
-    """
-    group = draft.group
-    holder = None if instance_id is None else group.find_static_member(instance_id)
-    if holder is None:
-        return group.members.get(member_id) or ConsumerMember(member_id=member_id)
-    if not (holder.has_left_temporarily or is_classic or holder.classic is not None):
-        raise UnreleasedInstanceId(f"instance id {instance_id} is still used by member {holder.member_id}")
-    member = replace(holder, member_id=member_id, member_epoch=JOIN_EPOCH, previous_member_epoch=JOIN_EPOCH)
-    draft.apply(
-        *group.member_tombstones(holder.member_id),
-        member.subscription_record(group.group_id),
-        group.target_record(member_id, group.target_of(holder.member_id)),
-        member.assignment_record(group.group_id),
-    )
-    return member
-
-
-def _check_epoch(member: ConsumerMember, beat: Heartbeat) -> None:
-    """Raise `FencedMemberEpoch` if the member's epoch is wrong.
-
-    The previous epoch is accepted, as a response may have been lost, if the member owns only assigned partitions.
-    """
-    if beat.member_epoch == member.member_epoch:
-        return
-    is_one_behind = beat.member_epoch == member.previous_member_epoch and beat.member_epoch < member.member_epoch
-    if not is_one_behind or beat.owned is None or not beat.owned <= member.assigned.keys():
-        raise FencedMemberEpoch(
-            f"member {member.member_id} is in epoch {member.member_epoch}, not {beat.member_epoch}; it must join again"
-        )
 
 
 # -- 2. subscriptions --------------------------------------------------------------------------------------------------
@@ -251,14 +191,3 @@ def remove_members(draft: Draft[ConsumerGroup], member_ids: Iterable[str]) -> No
     for member_id in member_ids:
         draft.apply(*draft.group.member_tombstones(member_id))
     _drop_unused_patterns(draft)
-
-
-def decide_static_leave(draft: Draft[ConsumerGroup], member: ConsumerMember) -> None:
-    """Keep a static member's assignment until it rejoins or its session expires."""
-    left = replace(
-        member,
-        member_epoch=STATIC_LEAVE_EPOCH,
-        assigned=dict.fromkeys(member.assigned, JOIN_EPOCH),
-        pending_revocation={},
-    )
-    draft.apply(left.assignment_record(draft.group.group_id))

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.classic.requests import AssignmentProtocol
-from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState, ModernMember
+from ottla.broker.groups.modern.member import VALUE_VERSION, MemberState
+from ottla.broker.groups.modern.ownership import Owner
 from ottla.model import TopicId
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import (
@@ -34,25 +35,17 @@ Epochs = Mapping[TopicIdPartition, int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConsumerMember(ModernMember):
-    """A member. It exclusively owns both `assigned` and `pending_revocation`."""
+class ConsumerMember(Owner[TopicIdPartition]):
+    """A member and its subscription."""
 
     subscribed_topics: frozenset[str] = frozenset()
     subscribed_pattern: str = ""
     server_assignor: str | None = None
     classic: ClassicMember | None = None
-    assigned: Epochs = field(default_factory=dict)
-    pending_revocation: Epochs = field(default_factory=dict)
 
     @property
-    def partitions(self) -> list[TopicIdPartition]:
-        """All partitions that the member owns."""
-        return [*self.assigned, *self.pending_revocation]
-
-    def may_commit(self, partition: TopicIdPartition, epoch: int) -> bool:
-        """Return whether the member has owned `partition` continuously since `epoch`."""
-        given_epoch = self.assigned.get(partition)
-        return given_epoch is not None and given_epoch <= epoch <= self.member_epoch
+    def is_classic(self) -> bool:
+        return self.classic is not None
 
     # -- records --------------------------------------------------------------------------------------------------
 

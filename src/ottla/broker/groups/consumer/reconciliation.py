@@ -1,8 +1,4 @@
-"""Reconciliation (KIP-848): a member's next step from its current assignment to its target.
-
-A member first revokes partitions and acknowledges that (UNREVOKED_PARTITIONS). It then moves to the target's epoch and
-receives partitions as other members release them (UNRELEASED_PARTITIONS), so no partition ever has two owners.
-"""
+"""What consumer groups add to `modern.reconciliation`: a subscription can change before the target does."""
 
 from __future__ import annotations
 
@@ -12,8 +8,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ottla.broker.groups.assignors import Assignment, TopicIdPartition
-from ottla.broker.groups.consumer.member import ConsumerMember, Epochs
+from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.reconciliation import Step, can_step, may_own_any, move
 from ottla.errors import FencedMemberEpoch
 from ottla.model import TopicId
 
@@ -40,48 +37,20 @@ class ReconcileContext(NamedTuple):
 
 def reconcile(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
     """Return the member after its next step, unchanged if none is possible. Raises `FencedMemberEpoch`."""
-    match member.state:
-        case MemberState.STABLE:
-            if member.member_epoch != target.epoch:
-                return _step(member, target, context)
-            return _revoke_unsubscribed(member, context) if context.has_new_subscription else member
-        case MemberState.UNREVOKED_PARTITIONS:
-            if context.has_new_subscription:
-                member = _revoke_unsubscribed(member, context)
-            if _owns_any(member.pending_revocation, context):
-                return member
-            return _step(member, target, context)  # the target may have moved on meanwhile
-        case MemberState.UNRELEASED_PARTITIONS:
-            return _step(member, target, context)
-        case MemberState.UNKNOWN:
-            return _leave_unknown_state(member, target, context)
+    if member.state is MemberState.UNKNOWN:
+        return _leave_unknown_state(member, target, context)
+    is_revoking = member.state is MemberState.UNREVOKED_PARTITIONS
+    if context.has_new_subscription and (is_revoking or member.is_reconciled_to(target.epoch)):
+        member = _revoke_unsubscribed(member, context)
+    return _step(member, target, context) if can_step(member, target.epoch, context.owned) else member
 
 
 def _step(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
+    def is_held(partition: TopicIdPartition) -> bool:
+        return partition not in member.pending_revocation and context.is_held(partition)
+
     wanted = frozenset(partition for partition in target.partitions if partition.topic_id in context.wanted)
-    kept = {partition: since for partition, since in member.assigned.items() if partition in wanted}
-    surplus = {partition: since for partition, since in member.assigned.items() if partition not in wanted}
-    if surplus and _owns_any(surplus, context):
-        return _at(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, kept, surplus)
-    released = {*surplus, *member.pending_revocation}
-    missing = wanted - kept.keys()
-    free = {partition for partition in missing if partition in released or not context.is_held(partition)}
-    state = MemberState.STABLE if len(free) == len(missing) else MemberState.UNRELEASED_PARTITIONS
-    return _at(member, target.epoch, state, {**kept, **dict.fromkeys(free, target.epoch)}, {})
-
-
-def _at(
-    member: ConsumerMember, epoch: int, state: MemberState, assigned: Epochs, pending_revocation: Epochs
-) -> ConsumerMember:
-    following = replace(
-        member, member_epoch=epoch, state=state, assigned=assigned, pending_revocation=pending_revocation
-    )
-    return member if following == member else replace(following, previous_member_epoch=member.member_epoch)
-
-
-def _owns_any(partitions: Epochs, context: ReconcileContext) -> bool:
-    """Return whether the member may still own any of these partitions."""
-    return context.owned is None or not context.owned.isdisjoint(partitions.keys())
+    return Step(member, wanted, is_held).take(member, target.epoch, context.owned)
 
 
 def _revoke_unsubscribed(member: ConsumerMember, context: ReconcileContext) -> ConsumerMember:
@@ -90,9 +59,9 @@ def _revoke_unsubscribed(member: ConsumerMember, context: ReconcileContext) -> C
     if len(kept) == len(member.assigned):
         return member
     unwanted = {partition: since for partition, since in member.assigned.items() if partition not in kept}
-    if not _owns_any(unwanted, context):
+    if not may_own_any(context.owned, unwanted):
         return replace(member, assigned=kept)
-    return _at(
+    return move(
         member,
         member.member_epoch,
         MemberState.UNREVOKED_PARTITIONS,

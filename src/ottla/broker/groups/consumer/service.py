@@ -21,7 +21,6 @@ from ottla.broker.groups.consumer.heartbeat import (
     HeartbeatContext,
     decide_heartbeat,
     decide_patterns,
-    decide_static_leave,
     remove_members,
 )
 from ottla.broker.groups.consumer.member import ConsumerMember
@@ -31,7 +30,8 @@ from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
 from ottla.broker.groups.modern.group import NEVER
-from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH, MemberState
+from ottla.broker.groups.modern.member import JOIN_EPOCH, MemberState
+from ottla.broker.groups.modern.membership import leave
 from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.broker.groups.shard import GroupShard
 from ottla.errors import GroupIdNotFound, KafkaError, RebalanceInProgress
@@ -133,15 +133,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
     # -- leaving --------------------------------------------------------------------------------------------------
 
     def _leave(self, beat: Heartbeat) -> HeartbeatOutcome:
-        group = self.get(beat.group_id)
-        member = group.get_claimed_member(beat.member_id, beat.instance_id)
-        if beat.member_epoch == LEAVE_EPOCH:
-            self.remove(group, [member.member_id])
-        else:
-            draft = Draft(group)
-            decide_static_leave(draft, member)
-            self.commit(draft)
-            self.timers_of(beat.group_id, member.member_id).cancel("revocation")
+        leave(self, beat)
         return HeartbeatOutcome(member_id=beat.member_id, member_epoch=beat.member_epoch)
 
     def remove(self, group: ConsumerGroup, member_ids: Iterable[str]) -> None:

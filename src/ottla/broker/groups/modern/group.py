@@ -92,6 +92,9 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
             raise UnknownMemberId(f"there is no member {member_id} in group {self.group_id}")
         return member
 
+    def member_or_new(self, member_id: str) -> MemberT:
+        return self.members.get(member_id) or self.new_member(member_id)
+
     def find_static_member(self, instance_id: str) -> MemberT | None:
         member_id = self.static_members.get(instance_id)
         return None if member_id is None else self.members[member_id]
@@ -160,7 +163,7 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
             case self.KEYS.target, _:
                 self.targets[key.member_id] = self.read_target(value)
             case self.KEYS.assignment, _:
-                old = self.members.get(key.member_id) or self.new_member(key.member_id)
+                old = self.member_or_new(key.member_id)
                 new = self.members[key.member_id] = old.with_assignment(value)
                 self.on_reassigned(old, new)
             case self.KEYS.epoch, _:
@@ -176,7 +179,7 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
         """Update any index of owners, after a member's assignment has changed or the member was removed."""
 
     def _replay_subscription(self, member_id: str, value: Any) -> None:
-        old = self.members.get(member_id) or self.new_member(member_id)
+        old = self.member_or_new(member_id)
         if old.instance_id is not None and self.static_members.get(old.instance_id) == member_id:
             del self.static_members[old.instance_id]
         if value is None:

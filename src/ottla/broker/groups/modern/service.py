@@ -74,8 +74,11 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         draft = Draft(group)
         for member_id in member_ids:
             draft.apply(*group.member_tombstones(member_id))
-        decide_after_removal(draft, self.topics)
+        self._decide_after_removal(draft)
         self.commit(draft)
+
+    def _decide_after_removal(self, draft: Draft[GroupT]) -> None:
+        decide_after_removal(draft, self.topics)
 
     # -- time -----------------------------------------------------------------------------------------------------
 

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, NoReturn
 
-from ottla.broker.groups.assignors import NO_PARTITIONS, Assignment, TopicIdPartition
+from ottla.broker.groups.assignors import NO_PARTITIONS, Assignment
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.group import GroupType, MemberClaim
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.group import ModernGroup, RecordKeys
 from ottla.broker.groups.modern.member import VALUE_VERSION, ModernMember
+from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.groups.shard import tombstone
 from ottla.errors import GroupIdNotFound
 from ottla.model import TopicId
@@ -126,7 +127,7 @@ class ShareGroup(ModernGroup[ShareMember, Assignment]):
     def check_offset_commit(self, claim: MemberClaim, *, is_transactional: bool) -> None:
         self.check_offset_delete()
 
-    def check_committed_partitions(self, claim: MemberClaim, partitions: Iterable[TopicIdPartition]) -> None:
+    def check_committed_partitions(self, claim: MemberClaim, offsets: Iterable[OffsetToCommit]) -> None:
         self.check_offset_delete()
 
     def check_offset_fetch(self, claim: MemberClaim) -> None:

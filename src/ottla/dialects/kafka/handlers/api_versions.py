@@ -1,7 +1,6 @@
 """ApiVersions: the supported APIs, from the router's table, and the enabled features.
 
 For an unsupported version the session responds in version 0, with the range that the client can retry with (KIP-511).
-Clients choose protocols by feature, so only implemented features are advertised.
 """
 
 from __future__ import annotations
@@ -25,18 +24,6 @@ SOFTWARE_FROM_VERSION: Final = 3
 CLUSTER_FROM_VERSION: Final = 5
 ZERO_LEVELS_FROM_VERSION: Final = 4
 """Older clients reject a minimum level of 0, so such features are omitted for them."""
-
-ANNOUNCED_FEATURES: Final = frozenset(
-    {
-        "metadata.version",
-        "kraft.version",
-        "eligible.leader.replicas.version",
-        "group.version",
-        "share.version",
-        "transaction.version",
-    }
-)
-"""Features that are implemented, or that need no protocol of their own."""
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 
@@ -84,11 +71,10 @@ def _check_address(request: ApiVersionsRequest, context: RequestContext) -> int:
 
 def _add_features(response: ApiVersionsResponse, context: RequestContext) -> None:
     for name, (low, high) in context.broker.supported_features.items():
-        if name in ANNOUNCED_FEATURES and (low > 0 or context.api_version >= ZERO_LEVELS_FROM_VERSION):
+        if low > 0 or context.api_version >= ZERO_LEVELS_FROM_VERSION:
             response.supported_features.append(SupportedFeatureKey(name=name, min_version=low, max_version=high))
     for name, level in context.broker.features.items():
-        if name in ANNOUNCED_FEATURES:
-            response.finalized_features.append(
-                FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
-            )
+        response.finalized_features.append(
+            FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
+        )
     response.finalized_features_epoch = context.broker.features_epoch

@@ -8,17 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ottla.acls import Operation, Resource
 from ottla.broker.groups.consumer.describe import AssignedTopic, DescribedConsumerGroup, DescribedMember
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorized_operations import authorized_operations
-from ottla.dialects.kafka.responses import RequestContext, map_in_steps
-from ottla.errors import (
-    GroupAuthorizationFailed,
-    InvalidGroupId,
-    KafkaError,
-    TopicAuthorizationFailed,
-)
+from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.consumer_group_describe import (
     Assignment,
     ConsumerGroupDescribeRequest,
@@ -33,27 +26,13 @@ CONSUMER: Final = 1
 
 
 def handle(request: ConsumerGroupDescribeRequest, context: RequestContext) -> Steps[ConsumerGroupDescribeResponse]:
-    rows = yield from map_in_steps(request.group_ids, lambda group_id: _row(group_id, context))
-    if request.include_authorized_operations:
-        for row in rows:
-            if not row.error_code:
-                row.authorized_operations = authorized_operations(context, Resource.GROUP, row.group_id)
-    return ConsumerGroupDescribeResponse(groups=rows)
-
-
-def _row(group_id: str, context: RequestContext) -> DescribedGroup:
-    if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
-        return DescribedGroup(group_id=group_id, error_code=GroupAuthorizationFailed.code)
-    try:
+    def describe(group_id: str) -> DescribedGroup:
         group = context.broker.groups.describe_consumer(group_id)
         topics = {topic.name for member in group.members for topic in (*member.assigned, *member.target)}
-        if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, topic) for topic in topics):
-            raise TopicAuthorizationFailed("DESCRIBE permission on all of the group's topics is required.")
+        check_topics_visible(topics, context)
         return _described(group)
-    except InvalidGroupId as error:
-        return DescribedGroup(group_id=group_id, error_code=error.code)
-    except KafkaError as error:
-        return DescribedGroup(group_id=group_id, error_code=error.code, error_message=str(error))
+
+    return ConsumerGroupDescribeResponse(groups=(yield from describe_each(request, context, DescribedGroup, describe)))
 
 
 def _described(described: DescribedConsumerGroup) -> DescribedGroup:

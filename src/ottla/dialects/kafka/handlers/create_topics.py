@@ -45,8 +45,9 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
     metadata = context.broker.metadata
     try:
         topics = yield from map_in_steps(request.topics, _new_topic)
-        rejected = yield from _unauthorized(topics, context)
-        rejected |= yield from _over_quota([topic for topic in topics if topic.name not in rejected], context)
+        rejected = yield from unauthorized(topics, context)
+        allowed = [topic for topic in topics if topic.name not in rejected]
+        rejected |= yield from over_quota(allowed, context, may_reject=context.api_version >= QUOTA_ERROR_FROM_VERSION)
         topics = [topic for topic in topics if topic.name not in rejected]
         committed = yield from metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
     except KafkaError as error:
@@ -56,20 +57,20 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
     return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
 
 
-def _unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+def unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+    """Return the topics that the client may not create."""
     if context.allows(Operation.CREATE, Resource.CLUSTER, log=False):
         return {}
     errors = yield from map_in_steps(topics, lambda one: denial(context, Operation.CREATE, Resource.TOPIC, one.name))
     return {topic.name: error for topic, error in zip(topics, errors, strict=True) if error is not None}
 
 
-def _over_quota(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
+def over_quota(topics: list[NewTopic], context: RequestContext, *, may_reject: bool) -> Steps[dict[str, KafkaError]]:
     """Charge the valid topics to the mutation quota, and return those that exceed it."""
     quota = context.quota
     if quota is None or not quota.is_limited(MUTATIONS):
         return {}
     validated = yield from context.broker.metadata.create_topics_in_steps(topics, validate_only=True)
-    may_reject = context.api_version >= QUOTA_ERROR_FROM_VERSION
     return {
         name: ThrottlingQuotaExceeded()
         for name, topic in validated.result.items()

@@ -8,11 +8,11 @@ from ottla.broker.groups.share import assignor
 from ottla.broker.groups.share.group import ShareMember
 from ottla.broker.groups.share.heartbeat import ShareHeartbeat
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.authorized_operations import authorized_operations
+from ottla.dialects.kafka.handlers.group_descriptions import check_topics_visible, describe_each
 from ottla.dialects.kafka.handlers.group_rows import client_host
 from ottla.dialects.kafka.handlers.share_delivery import check_member_id
-from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
-from ottla.errors import GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
+from ottla.dialects.kafka.responses import RequestContext, Settled
+from ottla.errors import KafkaError, TopicAuthorizationFailed
 from ottla.protocol.messages import share_group_describe as described
 from ottla.protocol.messages.share_group_heartbeat import (
     Assignment,
@@ -51,22 +51,11 @@ def heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> S
 
 
 def describe(request: described.ShareGroupDescribeRequest, context: RequestContext) -> Steps[Settled]:
-    def row(group_id: str) -> described.DescribedGroup:
-        try:
-            group = _group(group_id, context)
-        except KafkaError as error:
-            message = error.message if group_id else None
-            return described.DescribedGroup(group_id=group_id, error_code=error.code, error_message=message)
-        if request.include_authorized_operations:
-            group.authorized_operations = authorized_operations(context, Resource.GROUP, group_id)
-        return group
-
-    return described.ShareGroupDescribeResponse(groups=(yield from map_in_steps(request.group_ids, row)))
+    rows = yield from describe_each(request, context, described.DescribedGroup, lambda name: _group(name, context))
+    return described.ShareGroupDescribeResponse(groups=rows)
 
 
 def _group(group_id: str, context: RequestContext) -> described.DescribedGroup:
-    if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
-        raise GroupAuthorizationFailed
     group = context.broker.groups.share(group_id).get(group_id)
     return described.DescribedGroup(
         group_id=group_id,
@@ -84,8 +73,7 @@ def _member(member: ShareMember, context: RequestContext) -> described.Member:
         for topic_id, numbers in by_topic(member.assigned).items()
         if (name := context.broker.topic_name(topic_id))
     ]
-    if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.topic_name) for topic in topics):
-        raise TopicAuthorizationFailed("DESCRIBE permission on all of the group's topics is required.")
+    check_topics_visible((topic.topic_name for topic in topics), context)
     return described.Member(
         member_id=member.member_id,
         rack_id=member.rack_id,

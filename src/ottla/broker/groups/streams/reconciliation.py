@@ -1,0 +1,57 @@
+"""What streams groups add to `modern.reconciliation`.
+
+A process has at most one copy of a task, and a task that changes its role on one member keeps its state stores open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from functools import partial
+
+from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.reconciliation import Step, can_step
+from ottla.broker.groups.streams.group import StreamsGroup
+from ottla.broker.groups.streams.member import StreamsMember
+from ottla.broker.groups.streams.tasks import Role, Task
+from ottla.errors import FencedMemberEpoch
+
+
+def reconcile(group: StreamsGroup, member: StreamsMember, owned: AbstractSet[Task] | None) -> StreamsMember:
+    """Return the member after its next step, unchanged if none is possible. Raises `FencedMemberEpoch`."""
+    if member.state is MemberState.UNKNOWN and (owned is None or owned):
+        raise FencedMemberEpoch("the member is in a state that this broker does not know; it must join again")
+    if not can_step(member, group.assignment_epoch, owned):
+        return member
+    step = Step(member, group.target_of(member.member_id), partial(_is_held, group, member))
+    _change_roles_in_place(step, owned)
+    following = step.take(member, group.assignment_epoch, owned)
+    if member.state is following.state is MemberState.UNREVOKED_PARTITIONS:  # a second revocation has its own epoch
+        following = replace(following, member_epoch=member.member_epoch + 1)
+    return replace(following, previous_member_epoch=member.member_epoch)
+
+
+def _is_held(group: StreamsGroup, member: StreamsMember, task: Task) -> bool:
+    if task.role is Role.ACTIVE and task in group.holders:
+        return True
+    return any(
+        group.members[holder].process_id == member.process_id
+        for copy in map(task.as_role, Role)
+        if copy not in member.assigned
+        for holder in group.holders.get(copy, ())
+    )
+
+
+def _change_roles_in_place(step: Step[Task], owned: AbstractSet[Task] | None) -> None:
+    """Demote tasks together with their revocation, and keep a standby task until it can be promoted."""
+    promoted = {}
+    for task, since in list(step.surplus.items()):
+        active, standby = task.as_role(Role.ACTIVE), task.as_role(Role.STANDBY)
+        if standby in step.granted:
+            step.kept[standby] = since
+        elif active in step.blocked:
+            step.kept[task] = step.surplus.pop(task)
+        elif active in step.granted:
+            promoted[task] = step.surplus.pop(task)
+    if step.must_revoke(owned):  # nothing is granted yet
+        step.kept |= promoted

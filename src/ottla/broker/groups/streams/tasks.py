@@ -1,0 +1,56 @@
+"""Tasks, and their form in messages and records: one list per role, grouped by subtopology."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from enum import IntEnum
+from typing import NamedTuple, Protocol, TypeVar
+
+RowT = TypeVar("RowT")
+
+
+class Role(IntEnum):
+    ACTIVE = 0
+    """Processes records."""
+    STANDBY = 1
+    """Keeps a copy of the state."""
+    WARMUP = 2
+    """Restores the state before becoming active. As in Kafka 4.4, the assignor does not use it."""
+
+
+class Task(NamedTuple):
+    """One partition of a subtopology's inputs, in one role."""
+
+    subtopology_id: str
+    partition: int
+    role: Role = Role.ACTIVE
+
+    def as_role(self, role: Role) -> Task:
+        return Task(self.subtopology_id, self.partition, role)
+
+
+TaskOffsets = Mapping[Task, int]
+"""The sum of each task's changelog offsets. Keys have the default role."""
+
+
+class TaskRow(Protocol):
+    subtopology_id: str
+    partitions: list[int]
+
+
+def read_tasks(*rows_by_role: Iterable[TaskRow]) -> frozenset[Task]:
+    """Flatten the lists of active, standby and warm-up tasks."""
+    return frozenset(
+        Task(row.subtopology_id, partition, role)
+        for role, rows in zip(Role, rows_by_role, strict=True)
+        for row in rows
+        for partition in row.partitions
+    )
+
+
+def task_rows(tasks: Iterable[Task], row_class: Callable[..., RowT]) -> list[list[RowT]]:
+    """Return the sorted lists of active, standby and warm-up tasks."""
+    by_role: list[dict[str, list[int]]] = [{} for _ in Role]
+    for task in sorted(tasks):
+        by_role[task.role].setdefault(task.subtopology_id, []).append(task.partition)
+    return [[row_class(subtopology_id=key, partitions=numbers) for key, numbers in rows.items()] for rows in by_role]

@@ -1,0 +1,49 @@
+"""Authorization and error rows for the Describe APIs of consumer, share and streams groups."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol, TypeVar
+
+from ottla.acls import Operation, Resource
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.authorized_operations import authorized_operations
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
+from ottla.errors import GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
+
+
+class _Request(Protocol):
+    group_ids: list[str]
+    include_authorized_operations: bool
+
+
+class _Row(Protocol):
+    authorized_operations: int
+
+
+RowT = TypeVar("RowT", bound=_Row)
+
+
+def describe_each(
+    request: _Request, context: RequestContext, row_class: Callable[..., RowT], describe: Callable[[str], RowT]
+) -> Steps[list[RowT]]:
+    """Return each group's description, or a row with the error that `describe` raised."""
+
+    def row(group_id: str) -> RowT:
+        if not context.allows(Operation.DESCRIBE, Resource.GROUP, group_id):
+            return row_class(group_id=group_id, error_code=GroupAuthorizationFailed.code)
+        try:
+            described = describe(group_id)
+        except KafkaError as error:
+            return row_class(group_id=group_id, error_code=error.code, error_message=str(error) if group_id else None)
+        if request.include_authorized_operations:
+            described.authorized_operations = authorized_operations(context, Resource.GROUP, group_id)
+        return described
+
+    return (yield from map_in_steps(request.group_ids, row))
+
+
+def check_topics_visible(topics: Iterable[str], context: RequestContext) -> None:
+    """Raise `TopicAuthorizationFailed` if a description would reveal a topic that the client may not describe."""
+    if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, topic) for topic in topics):
+        raise TopicAuthorizationFailed("DESCRIBE permission on all of the group's topics is required.")
