@@ -137,7 +137,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
             yield {"address": address, "data": str(data), "log": str(log), "stopped": str(stopped), "file": str(lines)}
 
 
-@pytest.mark.parametrize("path", SHAPES)
+@pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith("cluster ")])  # see tests/cluster/
 def test_json_is_as_promised(
     path: str,
     places: dict[str, str],

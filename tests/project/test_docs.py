@@ -194,6 +194,8 @@ def test_the_examples_of_all_commands_work(
     monkeypatch.chdir(reader.directory)
     monkeypatch.setenv("OTTLA_BOOTSTRAP", reader.address)
     for path, context in leaf_commands():
+        if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
+            continue
         for line in example_lines(context):
             assert run_example(reader, line, monkeypatch) == 0, f"{path}: {line}\n{capsys.readouterr().err}"
 

@@ -37,6 +37,12 @@ ACL: Final[dict[str, Shape]] = dict.fromkeys(
 LATENCIES: Final[Shape] = dict.fromkeys(("avg", "p50", "p90", "p95", "p99", "p99.9", "max"), "number")
 RATES: Final[dict[str, Shape]] = {"seconds": "number", "records_per_second": "number", "mb_per_second": "number"}
 FINDINGS: Final[Shape] = [{"path": "text", "problem": "text", "loses_bytes": "number"}]
+MIGRATED: Final[Shape] = {
+    "cluster_id": "text",
+    "partitions": "number",
+    "total_bytes": "number",
+    "reused_bytes": "number",
+}
 
 SHAPES: Final[dict[str, Shape]] = {
     "topics create": [
@@ -168,6 +174,22 @@ SHAPES: Final[dict[str, Shape]] = {
     "quotas set": OUTCOMES,
     "quotas list": [{"user": "text?", "client_id": "text?", "ip": "text?", "quota": "text", "value": "number"}],
     "quotas unset": OUTCOMES,
+    "cluster health": {
+        "cluster_id": "text",
+        "state": "text",
+        "brokers": [{"node_id": "number", "address": "text?", "state": "text", "partitions": "number"}],
+        "partitions": "number",
+        "problems": ["text"],
+        "has_synchronous_standby": "yes/no",
+        **dict.fromkeys(("segments", "segment_bytes", "wal_rows", "garbage_objects"), "number"),
+    },
+    "cluster check": {
+        **dict.fromkeys(("partitions", "objects", "unreferenced_objects"), "number"),
+        "findings": [{"partition": "text", "problem": "text"}],
+    },
+    "cluster import": MIGRATED,
+    "cluster export": MIGRATED,
+    "cluster accept-loss": {"cluster_id": "text", "previous_state": "text"},
     "cluster": {
         "cluster_id": "text?",
         "controller_id": "number?",

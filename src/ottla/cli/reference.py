@@ -74,6 +74,8 @@ def leaf_commands() -> Iterator[tuple[str, click.Context]]:
         if not isinstance(command, click.Group):
             yield name, context
             continue
+        if command.invoke_without_command:
+            yield name, context
         for verb in command.commands.values():
             yield f"{name} {verb.name}", click.Context(verb, parent=context, info_name=verb.name)
 

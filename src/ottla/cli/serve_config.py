@@ -22,7 +22,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     """
     properties, warnings = merge_sources(_sources(options))
     if options.read_only is not None and not {"node.id", "broker.id"} & properties.keys():
-        properties["node.id"] = _stored_node_id(options.read_only)
+        properties["node.id"] = stored_node_id(options.read_only)
     if options.container is not None:
         properties |= container.container_defaults(properties, os.environ, options.container)
     config = BrokerConfig.from_properties(properties)
@@ -61,7 +61,7 @@ def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
     return not is_used and os.path.exists(os.path.join(directory, META_PROPERTIES))
 
 
-def _stored_node_id(directories: str) -> str:
+def stored_node_id(directories: str) -> str:
     """Return the node id of the first directory, or the default if it has none."""
     path = os.path.join(directories.split(",", maxsplit=1)[0].strip(), META_PROPERTIES)
     try:

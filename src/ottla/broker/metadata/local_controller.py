@@ -92,6 +92,11 @@ class LocalController(MetadataController):
         self._snapshot_timer: SnapshotTimer | None = None
 
     @property
+    def state(self) -> MetadataState:
+        """The complete state, for offline tools."""
+        return self._state
+
+    @property
     def features_epoch(self) -> int:
         return self._store.next_offset - 1
 

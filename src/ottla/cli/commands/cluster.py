@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from ottla.cli.commands.cluster_tools import TOOLS
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, print_json, print_line, print_table, run
 from ottla.client.admin.admin import Admin, ClusterDescription
@@ -11,12 +12,25 @@ from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 
-@click.command(epilog=examples("ottla cluster", "ottla cluster --versions", "ottla cluster --json"))
+@click.group(
+    commands=TOOLS,
+    invoke_without_command=True,
+    subcommand_metavar="[COMMAND]",
+    epilog=examples("ottla cluster", "ottla cluster --versions", "ottla cluster --json"),
+)
 @click.option("--versions", "show_versions", is_flag=True, help="Also show the versions of every API.")
 @json_option
 @bootstrap_option
 def cluster(show_versions: bool, as_json: bool, bootstrap: str) -> None:
-    """Show brokers, features and API versions."""
+    """Show brokers, features and API versions.
+
+    The subcommands operate an Ottla cluster through its database and store.
+    """
+    context = click.get_current_context()
+    if context.invoked_subcommand is not None:
+        if click.core.ParameterSource.COMMANDLINE in map(context.get_parameter_source, context.params):
+            raise click.UsageError(f"The options before {context.invoked_subcommand} do not apply to it")
+        return
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:

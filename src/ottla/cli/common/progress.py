@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -50,3 +53,22 @@ def progress_bar(total: int) -> Progress:
 
     columns = (BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
     return _Bar(Bar(*columns, console=Console(stderr=True), transient=True), total)
+
+
+@contextmanager
+def transfer_progress() -> Iterator[Callable[[int], Callable[[int], None]]]:
+    """Yield a function that takes a total in bytes, starts a bar if stderr is a terminal, and returns its `advance`."""
+
+    def start(total_bytes: int) -> Callable[[int], None]:
+        if not sys.stderr.isatty():
+            return no_progress().advance
+        from rich.console import Console
+        from rich.progress import BarColumn, DownloadColumn, TimeRemainingColumn, TransferSpeedColumn
+        from rich.progress import Progress as Bar
+
+        columns = (BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
+        bar = _Bar(Bar(*columns, console=Console(stderr=True), transient=True), total_bytes)
+        return bars.enter_context(closing(bar)).advance
+
+    with ExitStack() as bars:
+        yield start

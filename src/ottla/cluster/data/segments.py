@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,7 +18,7 @@ from ottla.config.log_config import LogConfig
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.files import FileSystem
+from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.log.segment import (
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
@@ -34,6 +35,7 @@ COLUMNS: Final = """base_offset, end_offset, object_key, log_bytes, index_bytes,
     max_timestamp, modified_ms, aborted, checksums"""
 """The columns that correspond to the fields of `SealedSegment`."""
 _CHECKSUM_BYTES: Final = 4
+_LOCAL_FILES: Final = LocalFileSystem()
 
 
 class SealedSegment(NamedTuple):
@@ -68,14 +70,16 @@ class SealedSegment(NamedTuple):
         }
 
 
-async def upload_segment(store: ObjectStore, key: str, segment: Segment, modified_ms: int) -> SealedSegment:
+async def upload_segment(
+    store: ObjectStore, key: str, segment: Segment, modified_ms: int, filesystem: FileSystem = _LOCAL_FILES
+) -> SealedSegment:
     """Upload an inactive segment whose indexes are on disk. Raises `StoreError`, `OSError`."""
     segment.load_timestamps()
     first = next(segment.batches_from(0), None)
     files = {segment.file.path: segment.size_bytes}
-    files |= {index.path: os.path.getsize(index.path) for index in (segment.offset_index, segment.time_index)}
+    files |= {index.path: filesystem.size(index.path) for index in (segment.offset_index, segment.time_index)}
     checksums = bytearray()
-    blocks = _read_blocks(files)
+    blocks = _read_blocks(filesystem, files)
 
     async def stream() -> AsyncIterator[bytes]:
         while block := await asyncio.to_thread(next, blocks, b""):
@@ -100,12 +104,23 @@ async def upload_segment(store: ObjectStore, key: str, segment: Segment, modifie
     )
 
 
-def _read_blocks(files: dict[str, int]) -> Iterator[bytes]:
+def matches_files(sealed: SealedSegment, filesystem: FileSystem, stem: str) -> bool:
+    """Return whether the files named `stem` plus a suffix hold the sealed segment's content."""
+    files = {stem + suffix: size_bytes for suffix, (_, size_bytes) in sealed.files().items()}
+    try:
+        aborted = filesystem.read(stem + TXN_INDEX_SUFFIX) if sealed.aborted else b""
+        checksums = b"".join(_checksum(block) for block in _read_blocks(filesystem, files) if block)
+    except OSError:
+        return False
+    return (aborted, checksums) == (sealed.aborted, sealed.checksums) and all(map(filesystem.exists, files))
+
+
+def _read_blocks(filesystem: FileSystem, files: dict[str, int]) -> Iterator[bytes]:
     block = b""
     for path, size_bytes in files.items():
         position = 0
         while position < size_bytes:
-            part = read_exactly(path, position, min(size_bytes - position, BLOCK_BYTES - len(block)))
+            part = read_exactly(path, position, min(size_bytes - position, BLOCK_BYTES - len(block)), filesystem)
             position += len(part)
             block += part
             if len(block) == BLOCK_BYTES:
@@ -173,11 +188,10 @@ async def delete_segments(connection: Connection, segments: Sequence[SealedSegme
     )
 
 
-def read_exactly(path: str, position: int, size_bytes: int) -> bytes:
+def read_exactly(path: str, position: int, size_bytes: int, filesystem: FileSystem = _LOCAL_FILES) -> bytes:
     """Return part of a file. Raises `OSError`, also if the file is too short."""
-    with open(path, "rb") as file:
-        file.seek(position)
-        data = file.read(size_bytes)
+    with closing(filesystem.open(path)) as file:
+        data = file.pread(size_bytes, position)
     if len(data) != size_bytes:
         raise OSError(errno.EIO, "the file was truncated", path)
     return data

@@ -35,6 +35,7 @@ from ottla.storage.logdir.checkpoint_files import (
 META_PROPERTIES: Final = "meta.properties"
 LOCK_FILE: Final = ".lock"
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
+EXPORT_MARKER: Final = ".ottla-incomplete-export"
 CLUSTER_CACHE_MARKER: Final = "ottla-cluster-cache"
 DELETE_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
@@ -107,6 +108,8 @@ class LogDirectory:
                 f"{self.path} is the cache of a cluster broker; set ottla.cluster.database and ottla.cluster.store, or "
                 "choose another directory"
             )
+        if self._filesystem.exists(self._file(EXPORT_MARKER)):
+            raise DirectoryError(f"{self.path} is an incomplete export; run `ottla cluster export` again to finish it")
         try:
             self._create()
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))

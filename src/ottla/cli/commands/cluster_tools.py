@@ -1,0 +1,158 @@
+"""`ottla cluster health|check|import|export|accept-loss`. The optional cluster libraries are imported on use."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster, with_broker_settings
+from ottla.cli.common.options import examples, json_option
+from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, print_table, say_error
+from ottla.cli.common.progress import transfer_progress
+
+if TYPE_CHECKING:
+    from ottla.cluster.tools.migration import Migrated
+
+_SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.dir", "producer.id.expiration.ms")
+
+
+@click.command(epilog=examples("ottla cluster health --properties cluster.properties"))
+@json_option
+@with_broker_settings
+async def health(settings: Mapping[str, str], as_json: bool) -> int:
+    """Show the state of an Ottla cluster and its brokers.
+
+    Waits for each broker's next heartbeat. Exits with 1 unless every partition has a live leader.
+    """
+    from ottla.cluster.tools.health import read_health
+
+    async with existing_cluster(settings) as services:
+        found = await read_health(services)
+    if as_json:
+        print_json(found._asdict() | {"brokers": [broker._asdict() for broker in found.brokers]})
+    else:
+        print_line(f"cluster {found.cluster_id} is {'unhealthy' if found.problems else 'healthy'}")
+        print_table(["broker", "address", "state", "partitions"], found.brokers)
+        standby = "a" if found.has_synchronous_standby else "no"
+        print_line(f"database: {count_text(found.wal_rows, 'WAL row')}, {standby} synchronous standby configured")
+        print_line(
+            f"store: {count_text(found.segment_bytes, 'byte')} in {count_text(found.segments, 'sealed segment')}, "
+            f"{count_text(found.garbage_objects, 'object')} awaiting deletion"
+        )
+    for problem in found.problems:
+        say_error(problem)
+    return FAILED if found.problems else DONE
+
+
+@click.command(epilog=examples("ottla cluster check --deep --properties cluster.properties"))
+@click.option("--deep", "is_deep", is_flag=True, help="Also download all data and verify its checksums.")
+@json_option
+@with_broker_settings
+async def check(settings: Mapping[str, str], is_deep: bool, as_json: bool) -> int:
+    """Check an Ottla cluster's database against its store.
+
+    Finds gaps in logs and missing or truncated objects, and then exits with 1. Brokers may keep running.
+    """
+    from ottla.cluster.tools.check import check_cluster
+
+    async with existing_cluster(settings) as services:
+        with transfer_progress() as start_progress:
+            result = await check_cluster(services, start_progress, is_deep=is_deep)
+    if as_json:
+        print_json(result._asdict() | {"findings": [finding._asdict() for finding in result.findings]})
+    else:
+        for partition, problem in result.findings:
+            print_line(f"{partition}: {problem}")
+        print_line(
+            f"checked {count_text(result.partitions, 'partition')} and {count_text(result.objects, 'object')} "
+            f"({result.unreferenced_objects:,} unreferenced): {count_text(len(result.findings), 'problem')}"
+        )
+    return FAILED if result.findings else DONE
+
+
+@click.command("import", epilog=examples("ottla cluster import ottla-data --properties cluster.properties"))
+@click.argument("directories", nargs=-1, required=True)
+@click.option("--convert-jafka", is_flag=True, help="Convert topics in Jafka's format, losing their byte offsets.")
+@json_option
+@with_broker_settings
+async def import_(settings: Mapping[str, str], directories: tuple[str, ...], convert_jafka: bool, as_json: bool) -> int:
+    """Create an Ottla cluster from a stopped broker's log directories.
+
+    The directories, Ottla's or Kafka's, are not modified. Run the command again to resume an interrupted import.
+    """
+    from ottla.cli.serve_config import stored_node_id
+    from ottla.cluster.tools.importer import import_cluster
+    from ottla.config.broker_config import BrokerConfig
+    from ottla.engines.stopped_broker import open_stopped_broker
+    from ottla.storage.logdir.directory import META_PROPERTIES
+
+    paths = ",".join(directories)
+    properties = {name: settings[name] for name in _SOURCE_SETTINGS if name in settings}
+    config = BrokerConfig.from_properties(properties | {"log.dirs": paths, "node.id": stored_node_id(paths)})
+    for path in config.log_dirs:
+        if not os.path.exists(os.path.join(path, META_PROPERTIES)):
+            raise Refused(f"{path} is not a single broker's log directory: found no {META_PROPERTIES}")
+    async with open_stopped_broker(config) as source:
+        with transfer_progress() as start_progress:
+            result = await import_cluster(
+                source, settings[DATABASE], settings[STORE], start_progress, converts_jafka=convert_jafka
+            )
+    return _report("imported", result, as_json=as_json)
+
+
+@click.command(epilog=examples("ottla cluster export exported --properties cluster.properties"))
+@click.argument("directory")
+@click.option(
+    "--node-id", type=click.IntRange(0, 2**31 - 1), default=1, show_default=True, help="The single broker's node.id."
+)
+@json_option
+@with_broker_settings
+async def export(settings: Mapping[str, str], directory: str, node_id: int, as_json: bool) -> int:
+    """Write a stopped Ottla cluster as a log directory for one broker.
+
+    The cluster keeps its data. Run the command again to resume an interrupted export.
+    """
+    from ottla.cluster.tools.exporter import export_cluster
+
+    async with existing_cluster(settings) as services:
+        with transfer_progress() as start_progress:
+            result = await export_cluster(services, directory, node_id, start_progress)
+    return _report("exported", result, as_json=as_json)
+
+
+@click.command("accept-loss", epilog=examples("ottla cluster accept-loss --yes --properties cluster.properties"))
+@click.option("--yes", "is_confirmed", is_flag=True, help="Confirm that commits missing from the database are lost.")
+@json_option
+@with_broker_settings
+async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, as_json: bool) -> int:
+    """Resume an Ottla cluster that halted or was restored from a backup.
+
+    Fences all brokers and skips the leader epochs and producer ids that lost commits may have used.
+    """
+    from ottla.cluster.control import halt
+
+    if not is_confirmed:
+        raise click.UsageError("This permanently gives up the commits that the database has lost; confirm with --yes")
+    async with existing_cluster(settings) as services:
+        await halt.accept_loss(services)
+    if as_json:
+        print_json({"cluster_id": services.cluster_id, "previous_state": services.state})
+    else:
+        print_line(f"cluster {services.cluster_id} is active; restart all brokers and clients")
+    return DONE
+
+
+def _report(verb: str, result: Migrated, *, as_json: bool) -> int:
+    if as_json:
+        print_json(result._asdict())
+    else:
+        reused = f", {result.reused_bytes:,} of them by an earlier attempt" if result.reused_bytes else ""
+        partitions, size = count_text(result.partitions, "partition"), count_text(result.total_bytes, "byte")
+        print_line(f"{verb} cluster {result.cluster_id}: {partitions}, {size}{reused}")
+    return DONE
+
+
+TOOLS: Final = (health, check, import_, export, accept_loss)

@@ -1,0 +1,72 @@
+"""Options and error handling for commands that use a cluster's database and store instead of a broker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager, closing
+from functools import wraps
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from ottla.cli.common.output import FAILED, UNREACHABLE, Refused, run, say_error
+
+if TYPE_CHECKING:
+    from ottla.cluster.services import Services
+
+DATABASE: Final = "ottla.cluster.database"
+STORE: Final = "ottla.cluster.store"
+
+
+def with_broker_settings(command: Callable[..., Coroutine[Any, Any, int]]) -> Callable[..., None]:
+    """Add --properties and -o, and run the command with the resulting broker `settings`."""
+
+    async def work(properties: str | None, overrides: tuple[str, ...], **arguments: Any) -> int:
+        from ottla.broker.metadata.refusal import MetadataRefused
+        from ottla.cluster.errors import ClusterError, ServiceError
+        from ottla.engines.base import StartError
+
+        settings = _read_settings(properties, overrides)
+        if not all(map(find_spec, ("asyncpg", "obstore"))):
+            raise Refused('this command needs asyncpg and obstore; install with pip install ".[cluster]"')
+        try:
+            return await command(settings=settings, **arguments)
+        except (ClusterError, MetadataRefused, StartError) as error:
+            say_error(str(error))
+            return UNREACHABLE if isinstance(error, ServiceError) else FAILED
+
+    @click.option("--properties", metavar="FILE", help=f"A broker's properties file, with {DATABASE} and {STORE}.")
+    @click.option("-o", "--override", "overrides", multiple=True, metavar="KEY=VALUE", help="Set a broker setting.")
+    @wraps(command)
+    def invoke(**arguments: Any) -> None:
+        run(work(**arguments))
+
+    return invoke
+
+
+def _read_settings(path: str | None, overrides: tuple[str, ...]) -> dict[str, str]:
+    from ottla.config.broker_config import environment_properties, parse_overrides
+    from ottla.config.properties import read_properties
+    from ottla.config.providers import resolve_placeholders
+
+    merged = {**environment_properties(os.environ), **(read_properties(path) if path else {})}
+    settings = {name: value.strip() for name, value in (merged | parse_overrides(overrides)).items()}
+    if settings.get("config.providers"):
+        settings = resolve_placeholders(settings)
+    for name in (DATABASE, STORE):
+        if not settings.get(name):
+            variable = f"KAFKA_{name.upper().replace('.', '_')}"
+            raise click.UsageError(f"{name} is not set; use -o, --properties or {variable}, as for a broker")
+    return settings
+
+
+@asynccontextmanager
+async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Services]:
+    """Connect to a cluster without creating one. Raises `ClusterError`."""
+    from ottla.cluster.services import open_services
+
+    services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
+    with closing(services.database):
+        yield services

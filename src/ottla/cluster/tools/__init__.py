@@ -1,0 +1,1 @@
+"""Operations that use the database and the store directly: health, consistency check, import and export."""

@@ -1,0 +1,48 @@
+"""A consistent view of everything that the database knows about a cluster's data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, TypeAlias
+
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.state import MetadataState
+from ottla.cluster.control.metadata_log import load_state
+from ottla.cluster.data.manifest import Manifest, read_manifests
+from ottla.cluster.data.wal import PartitionKey
+from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.schema import IMPORTING
+from ottla.cluster.services import Services
+from ottla.model import TopicPartition
+
+Advance: TypeAlias = Callable[[int], None]
+StartProgress: TypeAlias = Callable[[int], Advance]
+"""Receives the total number of bytes, and returns a function that receives each completed amount."""
+
+SCAN_SECONDS: Final = 600.0
+CONCURRENT_TRANSFERS: Final = 4
+
+
+class Catalog(NamedTuple):
+    metadata: MetadataState
+    metadata_end: int
+    manifests: dict[PartitionKey, Manifest]
+
+
+async def read_catalog(services: Services, session: Session) -> Catalog:
+    """Read the metadata and all manifests in one snapshot. Raises `ClusterError` or `MetadataRefused`."""
+    if services.state == IMPORTING:
+        raise ClusterError(f"the import into {services.database.name} is incomplete; run it again to finish it")
+    async with session.transaction(SCAN_SECONDS, is_snapshot=True) as connection:
+        await connection.execute("set local idle_in_transaction_session_timeout = 0")  # this locks no row
+        metadata_end = await connection.fetchval("select metadata_end from cluster")
+        metadata = await load_state(connection, services.cluster_id)
+        keys = await connection.fetch("select topic_id, number from partition")
+        return Catalog(metadata, metadata_end, await read_manifests(connection, keys))
+
+
+def named_partitions(view: MetadataView) -> Iterator[tuple[PartitionKey, TopicPartition]]:
+    for topic in view.topics():
+        for one in topic.partitions:
+            yield (topic.topic_id, one.partition), TopicPartition(topic.name, one.partition)

@@ -1,0 +1,157 @@
+"""Checks the database against itself and against the store. It writes nothing, and brokers may keep running."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ottla.cluster.data.checkpoint import load_checkpoint
+from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
+from ottla.cluster.data.segments import SealedSegment, download_block
+from ottla.cluster.data.tasks import for_each
+from ottla.cluster.data.wal import PartitionKey
+from ottla.cluster.database import Session
+from ottla.cluster.errors import CorruptData, MissingObject
+from ottla.cluster.services import Services
+from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
+from ottla.model import format_uuid
+from ottla.records.crc32c import crc32c
+from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.producer_state import ProducerStates
+
+
+class Finding(NamedTuple):
+    partition: str
+    problem: str
+
+
+class CheckResult(NamedTuple):
+    """Unreferenced objects are normal: they are about to be committed or collected."""
+
+    partitions: int
+    objects: int
+    unreferenced_objects: int
+    findings: list[Finding]
+
+
+async def check_cluster(services: Services, start_progress: StartProgress, *, is_deep: bool) -> CheckResult:
+    """Check that all logs are continuous and their objects exist. With `is_deep`, also verify all checksums.
+
+    Raises `ClusterError` or `MetadataRefused` if the check cannot be completed.
+    """
+    session = services.database.session()
+    catalog = await read_catalog(services, session)  # before the listing: an object exists before its row does
+    sizes = {key: size async for page in services.store.list(services.key_prefix) for key, size in page}
+    objects = _ObjectCheck(services, session, sizes, is_deep=is_deep)
+    for manifest in catalog.manifests.values():
+        objects.add(manifest)
+    await objects.run(start_progress)
+    findings = name_findings(catalog, [*check_rows(catalog), *objects.problems])
+    return CheckResult(len(catalog.manifests), len(sizes), len(sizes.keys() - objects.referenced_keys()), findings)
+
+
+def name_findings(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> list[Finding]:
+    names = dict(named_partitions(catalog.metadata))
+    return sorted({Finding(str(names.get(key, f"{format_uuid(key[0])}-{key[1]}")), text) for key, text in problems})
+
+
+def check_rows(catalog: Catalog) -> Iterator[tuple[PartitionKey, str]]:
+    """Yield the problems that show without the store."""
+    expected = {key for key, _ in named_partitions(catalog.metadata)}
+    for key in expected ^ catalog.manifests.keys():
+        yield key, "its row in the table partition " + ("is missing" if key in expected else "belongs to no topic")
+    for key, manifest in catalog.manifests.items():
+        try:
+            _check_sealed(manifest)
+            manifest.check()
+        except CorruptData as error:
+            yield key, str(error)
+
+
+def _check_sealed(manifest: Manifest) -> None:
+    ends = [0, *(sealed.end_offset for sealed in manifest.segments)]
+    starts = [*(sealed.base_offset for sealed in manifest.segments), manifest.sealed_end]
+    for end, start in zip(ends, starts, strict=True):
+        if start < end:
+            raise CorruptData(f"segments overlap from offset {start} to {end - 1}")
+        if start > (covered := max(end, manifest.log_start)):
+            raise CorruptData(f"no segment holds offsets {covered} to {start - 1}")
+    if manifest.checkpoint is not None:
+        load_checkpoint(manifest.checkpoint, LeaderEpochs(read_only_filesystem(), ""), ProducerStates(0))
+    elif manifest.sealed_end:
+        raise CorruptData("the checkpoint is missing")
+
+
+class _ObjectCheck:
+    def __init__(self, services: Services, session: Session, sizes: dict[str, int], *, is_deep: bool) -> None:
+        self.problems: list[tuple[PartitionKey, str]] = []
+        self._store = services.store
+        self._session = session
+        self._sizes = sizes
+        self._is_deep = is_deep
+        self._segments: dict[SealedSegment, PartitionKey] = {}
+        self._rows: defaultdict[WalRow, list[StoredRun]] = defaultdict(list)
+
+    def add(self, manifest: Manifest) -> None:
+        self._segments |= dict.fromkeys(manifest.segments, manifest.key)
+        for stored in manifest.tail:
+            self._rows[stored.row].append(stored)
+
+    def referenced_keys(self) -> set[str | None]:
+        return {row.object_key for row in self._rows} | {sealed.object_key for sealed in self._segments}
+
+    async def run(self, start_progress: StartProgress) -> None:
+        total_bytes = sum(sealed.object_bytes for sealed in self._segments) + sum(map(self._used_bytes, self._rows))
+        self._advance = start_progress(total_bytes)
+        await for_each(self._rows, self._check_row, CONCURRENT_TRANSFERS)
+        await for_each(self._segments, self._check_segment, CONCURRENT_TRANSFERS)
+
+    async def _check_segment(self, sealed: SealedSegment) -> None:
+        try:
+            self._check_size(sealed.object_key, sealed.object_bytes)
+            for number in range(sealed.block_count if self._is_deep else 0):
+                await download_block(self._store, sealed, number)
+        except CorruptData as error:
+            if await self._query("select true from segment where object_key = $1", sealed.object_key):
+                text = f"offsets {sealed.base_offset} to {sealed.end_offset - 1}: {error}"
+                self.problems.append((self._segments[sealed], text))
+        self._advance(sealed.object_bytes)
+
+    async def _check_row(self, row: WalRow) -> None:
+        damaged, reason = [], f"WAL row {row.seq} of lease {row.lease} fails its checksum"
+        try:
+            if row.object_key is not None:
+                self._check_size(row.object_key, self._used_bytes(row))
+            if self._is_deep:
+                data = memoryview(await self._payload(row))
+                runs = self._rows[row]
+                damaged = [run for run, _, at in runs if crc32c(data[at : at + run.size_bytes]) != run.checksum]
+        except CorruptData as error:
+            damaged, reason = [stored.run for stored in self._rows[row]], str(error)
+        # A running broker may have replaced the row since the snapshot.
+        if damaged and await self._query("select true from wal where lease = $1 and seq = $2", row.lease, row.seq):
+            self.problems += [
+                (run.key, f"offsets {run.base_offset} to {run.end_offset - 1}: {reason}") for run in damaged
+            ]
+        self._advance(self._used_bytes(row))
+
+    async def _payload(self, row: WalRow) -> bytes:
+        if row.object_key is not None:
+            return await self._store.get(row.object_key)
+        inline = await self._query("select inline_bytes from wal where lease = $1 and seq = $2", row.lease, row.seq)
+        return inline if isinstance(inline, bytes) else b""
+
+    def _used_bytes(self, row: WalRow) -> int:
+        return max(stored.position + stored.run.size_bytes for stored in self._rows[row])
+
+    def _check_size(self, key: str, needed_bytes: int) -> None:
+        if key not in self._sizes:
+            raise MissingObject(f"{self._store.name}/{key} does not exist")
+        if self._sizes[key] < needed_bytes:
+            raise CorruptData(f"{self._store.name}/{key} has {self._sizes[key]} bytes (expected {needed_bytes})")
+
+    async def _query(self, query: str, *arguments: object) -> object:
+        async with self._session.use() as connection:
+            return await connection.fetchval(query, *arguments)

@@ -1,0 +1,93 @@
+"""The log directory that an export fills. A marker file keeps brokers from serving it until it is complete."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ottla.broker.metadata import control
+from ottla.broker.metadata.quorum import QuorumListener, Voter
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.tools.catalog import Catalog, named_partitions
+from ottla.cluster.tools.migration import relocated_snapshot
+from ottla.engine import StateRecord
+from ottla.random_ids import random_uuid
+from ottla.records.control import ControlType
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.kraft.log import METADATA_PARTITION
+from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, write_quorum_state
+from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
+from ottla.storage.logdir.checkpoint_files import HIGH_WATERMARKS, LOG_START_OFFSETS, RECOVERY_POINTS
+from ottla.storage.logdir.directory import (
+    CLUSTER_CACHE_MARKER,
+    EXPORT_MARKER,
+    LOCK_FILE,
+    META_PROPERTIES,
+    NO_BROKER_EPOCH,
+    LogDirectory,
+    MetaProperties,
+    format_meta_properties,
+    is_system_name,
+)
+
+
+@contextmanager
+def exporting_to(path: str, origin: str) -> Iterator[None]:
+    """Lock and mark a directory, and unmark it on success. `origin` identifies the cluster and its version.
+
+    Raises `ClusterError` unless the directory is missing, empty, or an incomplete export of the same origin.
+    """
+    filesystem, marker = LocalFileSystem(), Path(path, EXPORT_MARKER)
+    os.makedirs(path, exist_ok=True)
+    names = os.listdir(path)
+    if EXPORT_MARKER not in names and (CLUSTER_CACHE_MARKER in names or not all(map(is_system_name, names))):
+        raise ClusterError(f"{path} is not empty; export into a new directory")
+    lock = filesystem.lock(f"{path}/{LOCK_FILE}")
+    if lock is None:
+        raise ClusterError(f"{path} is in use by another process")
+    try:
+        if marker.exists() and marker.read_bytes() != origin.encode():
+            raise ClusterError(
+                f"{path} holds an incomplete export of another cluster, or brokers have run since it began; remove "
+                "it and export again"
+            )
+        filesystem.replace(str(marker), origin.encode())
+        yield
+        marker.unlink()
+        filesystem.sync_directory(path)
+        filesystem.sync_directory(str(Path(path).resolve().parent))
+    finally:
+        lock.release()
+
+
+def write_broker_files(path: str, catalog: Catalog, node_id: int, now_ms: int) -> None:
+    """Write all but the partitions' files, as a cleanly stopped broker leaves them. Raises `OSError`."""
+    filesystem = LocalFileSystem()
+    directory, directory_id = LogDirectory(filesystem, path), random_uuid()
+    _write_metadata(directory.partition_path(METADATA_PARTITION), catalog, node_id, directory_id, now_ms)
+    manifests = {partition: catalog.manifests[key] for key, partition in named_partitions(catalog.metadata)}
+    directory.write_checkpoint(LOG_START_OFFSETS, {key: one.log_start for key, one in manifests.items()})
+    for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
+        directory.write_checkpoint(name, {key: one.end_offset for key, one in manifests.items()})
+    meta = MetaProperties(catalog.metadata.cluster_id, node_id, directory_id)
+    filesystem.replace(f"{path}/{META_PROPERTIES}", format_meta_properties(meta).encode())
+    directory.write_clean_shutdown(NO_BROKER_EPOCH)
+
+
+def _write_metadata(path: str, catalog: Catalog, node_id: int, directory_id: bytes, now_ms: int) -> None:
+    filesystem, snapshot = LocalFileSystem(), SnapshotId(catalog.metadata_end, 1)
+    filesystem.make_directory(path)
+    bodies = ControlBodies(
+        control.leader_change_body(node_id), control.snapshot_header_body, control.snapshot_footer_body()
+    )
+    voter = Voter(node_id, directory_id, [QuorumListener("CONTROLLER", "localhost", 9093)])
+    snapshots = MetadataSnapshots(filesystem, path, bodies)
+    snapshots.voters = {
+        ControlType.KRAFT_VERSION: control.kraft_version_body(),
+        ControlType.KRAFT_VOTERS: control.voters_body(voter),
+    }
+    records = (StateRecord(None, value) for value in relocated_snapshot(catalog.metadata, node_id, directory_id))
+    snapshots.write(snapshot, records, contained_ms=now_ms, now_ms=now_ms)
+    write_quorum_state(filesystem, f"{path}/{FILE_NAME}", QuorumState(leader_epoch=snapshot.epoch))

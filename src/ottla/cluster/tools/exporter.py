@@ -1,0 +1,141 @@
+"""Writes a stopped cluster as a single broker's log directory.
+
+The cluster is not locked, so an abandoned export leaves it usable. Instead, all leases must be fenced at the start. No
+broker can then write without registering, so an unchanged `metadata_end` proves that the data is unchanged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import closing
+
+from ottla.broker.runtime.loop import LoopOffload
+from ottla.clock import SystemClock
+from ottla.cluster.data.manifest import Manifest
+from ottla.cluster.data.restore import download_tails, open_log
+from ottla.cluster.data.segments import SealedSegment, download_segment, matches_files
+from ottla.cluster.data.tasks import for_each
+from ottla.cluster.data.wal import PartitionKey
+from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError, CorruptData
+from ottla.cluster.schema import IMPORTING
+from ottla.cluster.services import Services
+from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
+from ottla.cluster.tools.check import check_rows, name_findings
+from ottla.cluster.tools.export_directory import exporting_to, write_broker_files
+from ottla.cluster.tools.health import find_silent_leases
+from ottla.cluster.tools.migration import Migrated
+from ottla.config.log_config import LogConfig
+from ottla.engine import Offload
+from ottla.model import TopicPartition
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.segment import format_offset
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
+
+
+async def export_cluster(services: Services, path: str, node_id: int, start_progress: StartProgress) -> Migrated:
+    """Export into a new directory, or continue an interrupted export.
+
+    Raises:
+        ClusterError: A broker is running, the directory has other content, data is corrupt, or a service failed.
+        MetadataRefused: A newer release wrote the metadata.
+        OSError: A file cannot be written.
+    """
+    session = services.database.session()
+    version = None if services.state == IMPORTING else await _fence_stopped_brokers(session)
+    catalog = await read_catalog(services, session)
+    if not catalog.metadata_end:
+        raise ClusterError("no broker has joined the cluster yet, so there is nothing to export")
+    _raise_first(catalog, list(check_rows(catalog)))
+    with exporting_to(path, f"{services.store_id} {version}\n"):
+        download = _Download(services, catalog, path, start_progress)
+        await download.run(session)
+        write_broker_files(path, catalog, node_id, SystemClock().wall_ms())
+        async with session.use() as connection:
+            if await connection.fetchval("select metadata_end from cluster") != version:
+                raise ClusterError(f"a broker started during the export; stop it, remove {path} and export again")
+    return Migrated(services.cluster_id, len(catalog.manifests), download.total_bytes, download.reused_bytes)
+
+
+async def _fence_stopped_brokers(session: Session) -> int:
+    """Fence crashed or paused brokers and return `metadata_end`. Raises `ClusterError` if any other is running."""
+    silent = await find_silent_leases(session)
+    async with session.transaction() as connection:
+        # An update, so that the commit confirms that a standby has everything that the export reads.
+        metadata_end: int = await connection.fetchval("update cluster set state = state returning metadata_end")
+        rows = await connection.fetch("select id, node_id from lease where not fenced order by node_id")
+        if running := [str(node_id) for lease, node_id in rows if lease not in silent]:
+            raise ClusterError(f"stop all brokers before the export; still running: {', '.join(running)}")
+        await connection.execute("update lease set fenced = true where not fenced")
+    return metadata_end
+
+
+def _raise_first(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> None:
+    if problems:
+        partition, problem = name_findings(catalog, problems)[0]
+        raise CorruptData(f"{partition}: {problem}; `ottla cluster check --deep` lists all damage")
+
+
+class _Download:
+    def __init__(self, services: Services, catalog: Catalog, path: str, start_progress: StartProgress) -> None:
+        self._store = services.store
+        self._catalog = catalog
+        self._names = dict(named_partitions(catalog.metadata))
+        self._directories = {key: f"{path}/{partition}" for key, partition in self._names.items()}
+        manifests = catalog.manifests.values()
+        self._segments = {sealed: self._directories[one.key] for one in manifests for sealed in one.segments}
+        self.total_bytes = sum(sealed.log_bytes for sealed in self._segments) + sum(map(_tail_bytes, manifests))
+        self.reused_bytes = 0
+        self._advance = start_progress(self.total_bytes)
+
+    async def run(self, session: Session) -> None:
+        manifests = self._catalog.manifests.values()
+        await for_each(self._segments, self._download_segment, CONCURRENT_TRANSFERS)
+        failures = await download_tails(self._store, session, manifests, self._directories)
+        _raise_first(self._catalog, [(key, str(error)) for key, error in failures.items()])
+
+        async def finish(manifest: Manifest) -> None:
+            partition, directory = self._names[manifest.key], self._directories[manifest.key]
+            await asyncio.to_thread(_finish_log, offload, partition, directory, manifest)
+            self._advance(_tail_bytes(manifest))
+
+        with closing(LoopOffload(asyncio.get_running_loop())) as offload:
+            await for_each(manifests, finish, CONCURRENT_TRANSFERS)
+
+    async def _download_segment(self, sealed: SealedSegment) -> None:
+        directory = self._segments[sealed]
+        stem = f"{directory}/{format_offset(sealed.base_offset)}"
+        if await asyncio.to_thread(matches_files, sealed, LocalFileSystem(), stem):
+            self.reused_bytes += sealed.log_bytes
+        else:
+            await download_segment(self._store, sealed, directory)
+        self._advance(sealed.log_bytes)
+
+
+def _tail_bytes(manifest: Manifest) -> int:
+    return sum(stored.run.size_bytes for stored in manifest.tail)
+
+
+def _finish_log(offload: Offload, partition: TopicPartition, directory: str, manifest: Manifest) -> None:
+    """Index the tail, write the producer state and leader epochs, and make all files durable."""
+    filesystem = LocalFileSystem()
+    filesystem.make_directory(directory)
+    context = LogContext(
+        clock=SystemClock(),
+        filesystem=filesystem,
+        offload=offload,
+        open_files=OpenFiles(filesystem, 2),
+        schedule_flush=lambda _: None,
+        syncs_appends=False,
+    )
+    log, _ = open_log(context, partition, directory, LogConfig(), manifest, has_sealed_files=False)
+    log.roll().create(log.config)  # a later recovery needs a producer snapshot at the active segment's base
+    log.epochs.store(durable=False)
+    log.close()
+    filesystem.write(f"{directory}/{PARTITION_METADATA}", format_partition_metadata(manifest.key[0]).encode())
+    for name in os.listdir(directory):
+        filesystem.sync_file(f"{directory}/{name}")
+    filesystem.sync_directory(directory)

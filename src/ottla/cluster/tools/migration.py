@@ -1,0 +1,57 @@
+"""What import and export share: their result, and the metadata that moves with the data."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ottla.broker.metadata.image import NO_LEADER
+from ottla.broker.metadata.records import (
+    ConfigRecord,
+    PartitionRecord,
+    RegisterBrokerRecord,
+    RegisterControllerRecord,
+    decode_metadata_record,
+    encode_record,
+)
+from ottla.broker.metadata.state import MetadataState
+from ottla.config.resource_type import ResourceType
+from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
+
+
+class Migrated(NamedTuple):
+    """`reused_bytes` is the part of `total_bytes` that an earlier attempt had transferred."""
+
+    cluster_id: str
+    partitions: int
+    total_bytes: int
+    reused_bytes: int
+
+
+def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes) -> Iterator[bytes]:
+    """Yield the state without registrations, leaders and Jafka formats, with all partitions assigned to one node."""
+    served = {(bytes(topic.topic_id), one.partition): one for topic in state.topics() for one in topic.partitions}
+    for value in state.snapshot_records():
+        match record := decode_metadata_record(value):
+            case RegisterBrokerRecord() | RegisterControllerRecord():
+                pass
+            case ConfigRecord(resource_type=ResourceType.TOPIC) if (record.name, record.value) == (
+                FORMAT,
+                JAFKA_FORMAT,
+            ):
+                pass
+            case PartitionRecord():
+                relocated = PartitionRecord(
+                    topic_id=record.topic_id,
+                    partition_id=record.partition_id,
+                    replicas=[node_id],
+                    isr=[node_id],
+                    leader=NO_LEADER,
+                    # Clients may have seen an epoch that a single broker raised only in memory.
+                    leader_epoch=served[record.topic_id, record.partition_id].leader_epoch,
+                    partition_epoch=record.partition_epoch + 1,
+                    directories=[directory_id] if record.directories else [],
+                )
+                yield encode_record(relocated, state.metadata_version)
+            case _:
+                yield value

@@ -1,0 +1,36 @@
+"""Opens a stopped broker's directories as the source of a cluster import."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+
+from ottla.broker.runtime.loop import LoopOffload, LoopTimers
+from ottla.clock import SystemClock
+from ottla.cluster.tools.import_source import Source
+from ottla.config.broker_config import BrokerConfig
+from ottla.engines.local import LocalEngine
+
+
+class _SourceEngine(LocalEngine):
+    def source(self) -> Source:
+        metadata = self._metadata
+        return Source(metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem)
+
+
+@asynccontextmanager
+async def open_stopped_broker(config: BrokerConfig) -> AsyncIterator[Source]:
+    """Lock the directories and recover them in memory, as a read-only broker does.
+
+    Raises `StartError`, `MetadataRefused`, `KafkaStorageError` or `OSError`.
+    """
+    loop, clock = asyncio.get_running_loop(), SystemClock()
+    with closing(LoopOffload(loop)) as offload, closing(LoopTimers(loop, clock)) as timers:
+        engine = _SourceEngine(config, clock, timers, offload, filesystem=None, is_read_only=True)
+        try:
+            await engine.open()
+            await engine.activate(())
+            yield engine.source()
+        finally:
+            await engine.close()

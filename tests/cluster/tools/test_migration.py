@@ -1,0 +1,204 @@
+"""`ottla cluster import` and `export`."""
+
+import asyncio
+import itertools
+import shutil
+from contextlib import contextmanager
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from ottla.cluster.errors import StoreError
+from ottla.cluster.tools import exporter, importer
+from ottla.server import StartError
+from tests.cluster.brokers import Node
+from tests.cluster.services import free_ports
+from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
+from tests.interop.brokers import KafkaBroker
+from tests.support.wire import room_at
+
+MORE_CASES = ("plain", "unclean", "metadata", "older", "groups", "two-nodes", "timestamps", "upgrade-levels-3.9-iv0")
+
+
+@pytest.fixture
+def source(tmp_path):
+    serve(tmp_path / "source", fill)
+    return tmp_path / "source"
+
+
+@contextmanager
+def failing_after(count, module, name):
+    real, calls = getattr(module, name), itertools.count()
+
+    async def transfer(*arguments):
+        if next(calls) >= count:
+            raise StoreError("the store is down")
+        return await real(*arguments)
+
+    with patch.object(module, name, transfer):
+        yield
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        "transactions",
+        "compacted",
+        "torn",
+        "multi-dir",
+        *(pytest.param(one, marks=pytest.mark.soak) for one in MORE_CASES),
+    ],
+)
+def test_kafkas_directories_survive_import_and_export(case, tmp_path, tool, cluster_settings):
+    directories = kafka_directories(case, tmp_path / "source")
+    files = files_of(tmp_path / "source")
+    expected = serve(directories, contents, is_read_only=True)
+
+    tool("import", *directories.split(","))
+    assert files_of(tmp_path / "source") == files
+    assert not tool("check", "--deep")["findings"]
+    assert serve(tmp_path / "cache", contents, cluster_settings | {"node.id": "7"}) == expected
+
+    tool("export", tmp_path / "out", "--node-id", 5)
+    assert serve(tmp_path / "out", contents, {"node.id": "5"}, is_read_only=True) == expected
+
+
+def test_an_open_transaction_and_its_offsets_commit_after_moving_both_ways(tmp_path, tool, cluster_settings):
+    (port,) = free_ports(1)
+    small = ("offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1")
+    single, back = Node(tmp_path / "single", port, *small), Node(tmp_path / "back", port)
+    clustered = Node(tmp_path / "clustered", port, *map("=".join, cluster_settings.items()))
+    client = {"bootstrap.servers": single.address, "reconnect.backoff.max.ms": 200, "log_level": 0}
+    producer = Producer(client | {"transactional.id": "t", "transaction.timeout.ms": 300_000})
+    consumer = Consumer(client | {"group.id": "g", "enable.auto.commit": False})
+
+    @contextmanager
+    def running(node):
+        node.start()
+        try:
+            yield
+        finally:
+            node.stop()
+
+    def send(value):
+        producer.produce("orders", value)
+        assert producer.flush(60) == 0
+
+    with running(single):
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        send(b"single")
+        producer.send_offsets_to_transaction([TopicPartition("orders", 0, 1)], consumer.consumer_group_metadata(), 60)
+    tool("import", single.data)
+    with running(clustered):
+        send(b"cluster")
+        assert "still running: 1" in tool("export", back.data, code=1)
+    tool("export", back.data)
+    with running(back):
+        send(b"back")
+        producer.commit_transaction(60)
+        consumer.assign([TopicPartition("orders", 0, 0)])
+        messages = consumer.consume(3, 60)
+        assert [one.value() for one in messages] == [b"single", b"cluster", b"back"]
+        assert messages[0].leader_epoch() < messages[1].leader_epoch() < messages[2].leader_epoch()
+        assert consumer.committed([TopicPartition("orders", 0)], 60)[0].offset == 1
+        consumer.close()
+
+
+def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_settings):
+    async def write(room):
+        await fill(room, **{"min.insync.replicas": "2"})
+        await room.create("empty")
+        await room.delete_records("orders", 1)
+        return await contents(room)
+
+    async def verify(room):
+        assert await contents(room) == expected
+        assert await room.append("orders", b"c") == 2
+
+    async def verify_kafka():
+        async with room_at(kafka.address) as room, asyncio.timeout(60):
+            while (await room.fetch("empty", 0)).error_code:
+                await asyncio.sleep(0.2)
+            await verify(room)
+
+    expected = serve(tmp_path / "cache", write, cluster_settings)
+    kafka = KafkaBroker(tmp_path / "kafka", "log.retention.ms=-1")
+    tool("export", kafka.data)
+    serve(shutil.copytree(kafka.data, tmp_path / "copy"), verify)
+    kafka.start()
+    try:
+        asyncio.run(verify_kafka())
+    finally:
+        kafka.kill()
+
+
+def test_an_import_resumes_and_notices_changes_to_its_source(source, tmp_path, tool, cluster_settings):
+    with failing_after(3, importer, "upload_segment"):
+        assert "the store is down" in tool("import", source, code=3)
+    with pytest.raises(StartError, match="incomplete"):
+        serve(tmp_path / "cache", contents, cluster_settings)
+    assert "incomplete" in tool("export", tmp_path / "out", code=1)
+    segment_bytes = next(source.glob("orders-0/*.log")).stat().st_size
+    serve(source, lambda room: room.append("orders", b"later"))
+
+    assert tool("import", source)["reused_bytes"] == 2 * segment_bytes
+    assert serve(tmp_path / "cache", contents, cluster_settings) == serve(source, contents)
+    assert "already contains cluster" in tool("import", source, code=1)
+
+
+def test_an_export_resumes_and_replaces_damaged_files(source, tmp_path, tool):
+    out = tmp_path / "out"
+    tool("import", source)
+    with failing_after(3, exporter, "download_segment"):
+        tool("export", out, code=3)
+    with pytest.raises(StartError, match="incomplete export"):
+        serve(out, contents)
+    damaged = next(out.glob("*/*.log"))
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+
+    assert tool("export", out)["reused_bytes"] == 2 * damaged.stat().st_size
+    assert serve(out, contents) == serve(source, contents)
+    assert "is not empty" in tool("export", out, code=1)
+
+
+def test_an_export_resumes_after_restoring_the_tails(tmp_path, tool, cluster_settings):
+    serve(tmp_path / "cache", fill, cluster_settings)
+    with patch.object(exporter, "write_broker_files", side_effect=OSError("disk full")):
+        tool("export", tmp_path / "out", code=1)
+    tool("export", tmp_path / "out")
+    assert serve(tmp_path / "out", contents) == serve(tmp_path / "cache", contents, cluster_settings)
+
+
+def test_an_export_is_never_completed_after_a_broker_has_run(source, tmp_path, tool, cluster_settings):
+    async def run_broker(*_):
+        await asyncio.to_thread(serve, tmp_path / "cache", contents, cluster_settings)
+        return {}
+
+    tool("import", source)
+    with patch.object(exporter, "download_tails", run_broker):
+        assert "a broker started during the export" in tool("export", tmp_path / "out", code=1)
+    assert "brokers have run since" in tool("export", tmp_path / "out", code=1)
+
+
+def test_an_unusable_source_changes_nothing(source, tmp_path, tool, sql):
+    assert "found no meta.properties" in tool("import", tmp_path / "missing", code=1)
+    node = Node(tmp_path / "running", *free_ports(1))
+    node.start()
+    try:
+        assert "in use" in tool("import", node.data, code=1)
+    finally:
+        node.kill()
+    shutil.rmtree(source / "orders-3")
+    assert "found no log for orders-3" in tool("import", source, code=1)
+    assert sql("select count(*) from pg_tables where schemaname = 'ottla'") == "0"
+
+
+def test_jafka_topics_are_converted_on_request(source, tmp_path, tool, cluster_settings):
+    serve(source, partial(fill, topic="old", **{"ottla.format": "jafka"}))
+    assert "--convert-jafka" in tool("import", source, code=1)
+    tool("import", source, "--convert-jafka")
+    assert serve(tmp_path / "cache", contents, cluster_settings) == serve(source, contents)
+    assert serve(tmp_path / "cache", lambda room: room.append("old", b"c"), cluster_settings) == 2
