@@ -1,0 +1,32 @@
+"""Metrics of a cluster, where a group's coordinator does not lead all of the group's partitions."""
+
+import os
+import time
+
+from ottla.client import Admin, OffsetAndMetadata, Producer, TopicPartition
+from tests.metrics.harness import Samples, monitored
+from tests.security.support import asynchronous
+
+
+@asynchronous
+async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp_path, cluster_settings):
+    settings = {**cluster_settings, "offsets.topic.num.partitions": "1"}
+    async with (
+        monitored(tmp_path / "1", settings) as first,
+        monitored(tmp_path / "2", {**settings, "node.id": "2"}) as second,
+        Admin(second.address) as admin,
+    ):
+        await admin.create_topic("orders", partitions=4)
+        async with Producer(second.address) as producer:
+            for number in range(4):
+                for hours in (2, 1):
+                    timestamp_ms = int(time.time() - hours * 3600) * 1000
+                    await producer.send("orders", os.urandom(300_000), partition=number, timestamp_ms=timestamp_ms)
+        await admin.groups.commit("g", {TopicPartition("orders", number): OffsetAndMetadata(1) for number in range(4)})
+        samples = Samples((await first.metrics.render() + await second.metrics.render()).decode())
+    assert 0 not in samples("kafka_topic_partitions", topic="orders")
+    assert samples("kafka_topic_partition_current_offset", topic="orders") == [2] * 4
+    assert samples("kafka_consumergroup_lag") == [1] * 4
+    assert [round(seconds / 3600) for seconds in samples("ottla_consumergroup_lag_seconds")] == [1] * 4
+    assert min(samples("ottla_cluster_commit_duration_seconds_count")) > 0
+    assert min(samples("ottla_cluster_upload_duration_seconds_count")) > 0

@@ -1,0 +1,101 @@
+"""The alert rules and the dashboard's queries, evaluated by a real Prometheus that scrapes a broker."""
+
+import json
+import re
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from urllib.error import URLError
+from urllib.parse import urlencode
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from benchmarks.processes import find_free_port
+from ottla.client import ClientProperties, TopicPartition
+from ottla.client.sync import Admin, Consumer, Producer
+from ottla.errors import KafkaStorageError
+from ottla.security.development import create_setup
+from tests.interop.brokers import OTTLA, READY, ROOT
+
+CONTRIB = ROOT / "contrib/monitoring"
+OPENER = build_opener(ProxyHandler({}))
+
+
+def eventually(read):
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
+        with suppress(URLError, ConnectionError):
+            if result := read():
+                return result
+        time.sleep(0.2)  # Prometheus has its own clock
+    return None
+
+
+def generate_traffic(address, properties, data):
+    """Leave a group that is an hour behind, and a partition that fails with a storage error."""
+    cluster = ClientProperties({**properties, "bootstrap.servers": address}).cluster_settings()
+    with Admin(address, cluster=cluster) as admin:
+        admin.create_topic("orders")
+        admin.create_topic("broken")
+    with Producer(address, cluster=cluster) as producer:
+        for _ in range(2):
+            producer.send("orders", b"value", timestamp_ms=int(time.time() - 3600) * 1000)
+    with Consumer(address, cluster=cluster, group="late", auto_offset_reset="earliest") as consumer:
+        consumer.subscribe("orders")
+        consumer.next_record()
+    segment = data / "broken-0" / f"{0:020}.log"
+    segment.unlink(missing_ok=True)
+    segment.mkdir()
+    impatient = replace(cluster, api_timeout_ms=1000)
+    with Consumer(address, cluster=impatient) as consumer, pytest.raises(KafkaStorageError):
+        consumer.assign([TopicPartition("broken", 0)])
+        consumer.seek(TopicPartition("broken", 0), 0)
+        consumer.next_batch(timeout_ms=20_000)
+
+
+@pytest.fixture
+def prometheus(tmp_path):
+    """Return a function that calls Prometheus' HTTP API."""
+    setup, port = create_setup(tmp_path / "security", port=0), find_free_port(2)
+    target, web = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"
+    config = {
+        "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+        "rule_files": [str(CONTRIB / "alerts.yml")],
+        "scrape_configs": [{"job_name": "ottla", "static_configs": [{"targets": [target]}]}],
+    }
+    (tmp_path / "prometheus.yml").write_text(json.dumps(config))
+
+    def get(path, **parameters):
+        with OPENER.open(f"http://{web}/api/v1/{path}?{urlencode(parameters)}", timeout=30) as response:
+            return json.load(response)["data"]
+
+    with ExitStack() as stack:
+
+        def start(*command):
+            process = stack.enter_context(subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True))
+            stack.callback(process.terminate)
+            return process
+
+        broker = start(OTTLA, "serve", "security/server.properties", "--data", "data", "--http", target)
+        generate_traffic(broker.stdout.readline().removeprefix(READY).strip(), setup.librdkafka, tmp_path / "data")
+        start("prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={web}")
+        yield get
+
+
+def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
+    (group,) = eventually(lambda: prometheus("rules")["groups"])
+    without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in group["rules"]]
+    panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
+    charted = [target["expr"] for panel in panels for target in panel["targets"]]
+    for template in without_thresholds + charted:
+        query = template.replace("$instance", ".+").replace("$__rate_interval", "1m")
+        assert eventually(lambda query=query: prometheus("query", query=query)["result"]), query
+
+    def active():
+        return {alert["labels"]["alertname"]: alert["annotations"] for alert in prometheus("alerts")["alerts"]}
+
+    assert eventually(lambda: {"OttlaConsumerBehind", "OttlaPartitionsOffline"} <= active().keys())
+    assert active()["OttlaConsumerBehind"]["summary"].startswith("late is 1h")
+    assert not {"OttlaNotReady", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()
