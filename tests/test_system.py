@@ -16,10 +16,11 @@ from ottla.client.sync import Consumer, Producer
 from ottla.testing.cluster import broker_in_thread
 
 ON_WINDOWS = """
-import asyncio, os, signal, socket, sys
+import asyncio, os, select, signal, socket, sys
 import click, rich.console  # they would look for Windows APIs
 sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "pwd", "grp", "uvloop", "caio"]))
 del signal.SIGHUP, signal.SIGALRM, signal.SIGPIPE, signal.alarm, asyncio.SelectorEventLoop.add_signal_handler
+del select.poll, select.PIPE_BUF, select.select  # Windows cannot select on pipes or consoles
 del os.fork, os.register_at_fork, os.pread, os.preadv, os.writev, os.O_CLOEXEC, os.O_DIRECTORY, os.getuid
 platform, sys.platform = sys.platform, "win32"
 import ottla.system
@@ -109,3 +110,12 @@ def test_fetches_are_copied_without_sendfile(monkeypatch, is_linux):
         consumer.seek_to_beginning()
         assert consumer.next_record(30_000).value == value
     assert os.sendfile.called is is_linux
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems do not report a pipe's capacity")
+def test_only_an_empty_pipe_is_offered_more_than_pipe_buf():
+    reading, writing = os.pipe2(os.O_NONBLOCK)
+    with open(reading, "rb"), open(writing, "wb", buffering=0) as pipe:
+        capacity = system.writable_bytes(writing)
+        assert pipe.write(bytes(capacity)) == capacity > 4096
+        assert system.writable_bytes(writing) == 4096

@@ -12,6 +12,7 @@ from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.pipes import blocking_descriptor, wait_ready
 from ottla.errors import MessageTooLarge
+from ottla.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
 
@@ -129,10 +130,13 @@ async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterat
 
 async def _read_chunk(stream: BinaryIO) -> bytes:
     """Return the available bytes, or none at the end. Nothing is read ahead, so cancellation loses no input."""
+    read = getattr(stream, "raw", stream).read
+    if IS_WINDOWS:
+        return await asyncio.to_thread(read, CHUNK_BYTES)
     descriptor = blocking_descriptor(stream)
     while True:
         await asyncio.sleep(0)
         if descriptor is None or await wait_ready(descriptor, for_writing=False):
-            chunk: bytes | None = getattr(stream, "raw", stream).read(CHUNK_BYTES)
+            chunk: bytes | None = read(CHUNK_BYTES)
             if chunk is not None:  # None: a non-blocking descriptor has no data yet
                 return chunk

@@ -13,6 +13,8 @@ import select
 import stat
 from typing import BinaryIO, Final
 
+from ottla.system import IS_WINDOWS
+
 _INLINE_SECONDS: Final = 0.002
 """A busy peer is ready within this time, which saves the switch to a thread."""
 
@@ -21,6 +23,8 @@ _THREAD_SECONDS: Final = 0.1
 
 def blocking_descriptor(stream: BinaryIO) -> int | None:
     """Return the descriptor of a pipe, socket or device; None for a regular file or an in-memory stream."""
+    if IS_WINDOWS:  # its `select` supports only sockets
+        return None
     try:
         descriptor = stream.fileno()
     except io.UnsupportedOperation:
