@@ -9,7 +9,7 @@ from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.model import ZERO_TOPIC_ID
 from ottla.records.builder import BatchBuilder
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 
 TOPIC = "t"
@@ -19,7 +19,7 @@ TOPIC = "t"
 async def broker_with_topic(*, partitions: int = 1, **settings: str) -> AsyncIterator[RunningBroker]:
     """Run a broker that has one topic, on a clock that the test moves."""
     properties = {name.replace("__", "."): value for name, value in settings.items()}
-    async with running_broker(properties, clock=ManualClock()) as running:
+    async with running_broker(properties, clock=ManualClock(START_WALL_MS)) as running:
         running.broker.metadata.create_topics([NewTopic(TOPIC, partitions, 1)])
         yield running
 

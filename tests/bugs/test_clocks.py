@@ -11,7 +11,7 @@ import pytest
 
 from ottla.errors import NONE
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.group_wire import (
     GROUP_SETTINGS,
     Member,
@@ -30,7 +30,7 @@ MEMBERS = 100
 
 @asynccontextmanager
 async def room_with_clock(**settings: str) -> AsyncIterator[tuple[Room, ManualClock]]:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     with tempfile.TemporaryDirectory() as directory:
         async with open_room({**GROUP_SETTINGS, "log.dirs": directory, **settings}, clock=clock) as room:
             yield room, clock

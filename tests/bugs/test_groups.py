@@ -30,7 +30,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopic,
     OffsetFetchRequestTopics,
 )
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.group_wire import (
     GROUP_SETTINGS,
     Member,
@@ -63,7 +63,9 @@ on_groups = on_broker(GROUP_SETTINGS, clock=ManualClock)
 async def room_in(directory: Path, **settings: str) -> AsyncIterator[Room]:
     """A broker on a directory, with its coordinator."""
     named = {name.replace("__", "."): value for name, value in settings.items()}
-    async with open_room({**GROUP_SETTINGS, "log.dirs": str(directory), **named}, clock=ManualClock()) as room:
+    async with open_room(
+        {**GROUP_SETTINGS, "log.dirs": str(directory), **named}, clock=ManualClock(START_WALL_MS)
+    ) as room:
         await find_coordinator(room)
         yield room
 
@@ -329,7 +331,7 @@ async def test_offsets_are_kept_for_their_time(room: Room) -> None:
 
 def test_offsets_do_not_expire_early_because_of_a_restart(tmp_path: Path) -> None:
     """KAFKA-8069 "Fix early expiration of offsets due to invalid loading of expire timestamp"."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     settings = {
         **GROUP_SETTINGS,
         "log.dirs": str(tmp_path),

@@ -18,7 +18,7 @@ from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTop
 from ottla.protocol.messages.fetch import ForgottenTopic
 from ottla.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
 from ottla.protocol.messages.metadata import MetadataRequest
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
 from tests.support.wire import Peer, Room, batch, fetch_request, open_room
 
@@ -131,7 +131,7 @@ def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pyte
     settings = {**SETTINGS, "log.dirs": str(tmp_path), "producer.id.expiration.ms": "3000"}
 
     async def scenario() -> None:
-        async with open_room(settings, clock=ManualClock()) as room:
+        async with open_room(settings, clock=ManualClock(START_WALL_MS)) as room:
             await room.create("stays")
             await find_coordinator(room)
             for number in range(20):

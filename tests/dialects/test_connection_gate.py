@@ -9,7 +9,7 @@ import pytest
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.dialects.connection_gate import ConnectionGate, canonical_address
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 INSIDE, OUTSIDE = "INSIDE", "OUTSIDE"
 TWO_LISTENERS = {
@@ -39,7 +39,7 @@ class Scene:
     """A gate with a clock."""
 
     def __init__(self, **settings: str) -> None:
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         self.timers = Timers()
         self.static = BrokerConfig.from_properties(dotted(settings))
         self.asked: list[tuple[str, Callable[[Sequence[str]], None]]] = []

@@ -18,7 +18,7 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.headers import RequestHeader, encode_request_header
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 
 BROKER, SET = 4, 0
@@ -195,7 +195,7 @@ def test_those_that_wait_do_not_hold_up_the_end(run: Any) -> None:
 
 def test_a_connection_that_is_silent_for_too_long_is_ended(run: Any) -> None:
     async def main() -> None:
-        async with running_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock()) as running:
+        async with running_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock(START_WALL_MS)) as running:
             silent = await Client.connect(running)
             assert await silent.is_answered()
             running.advance(4.0)

@@ -21,7 +21,7 @@ from ottla.security.sasl import jaas, oauthbearer, scram
 from ottla.security.sasl.jwt_validation import UnsignedTokenValidator
 from ottla.security.sasl.plain import PlainServer
 from ottla.security.tls.contexts import client_context
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.fuzz.mutation import fuzz, mutated
 from tests.security.support import PASSWORD, SASL, TLS, TLS_CLIENT, TRUST, login, principal
@@ -59,7 +59,7 @@ def test_any_jaas_options_survive_formatting():
 def test_no_message_authenticates_without_the_secret():
     credential = scram.derive_credential("SCRAM-SHA-256", b"unknown", b"salt", 4096)
     store = SimpleNamespace(user=lambda mechanism, name: credential, token=lambda token_id: None)
-    validator = UnsignedTokenValidator({}, ManualClock())
+    validator = UnsignedTokenValidator({}, ManualClock(START_WALL_MS))
 
     def check(messages):
         started = scram.ScramServer("SCRAM-SHA-256", store)
@@ -75,7 +75,7 @@ def test_no_message_authenticates_without_the_secret():
 
 
 def test_any_claims_give_an_identity_or_an_invalid_token():
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     validate = UnsignedTokenValidator({"unsecuredValidatorRequiredScope": "a"}, clock)
     values = st.recursive(st.none() | st.booleans() | st.integers() | st.floats() | st.text(), st.lists, max_leaves=3)
 

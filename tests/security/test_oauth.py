@@ -16,7 +16,7 @@ from ottla.client.security import SaslOAuthBearer
 from ottla.errors import SaslAuthenticationFailed
 from ottla.security.sasl.jaas import format_jaas_config
 from ottla.server import StartError
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import SASL, asynchronous, connected, create_token, login, principal
 
@@ -54,7 +54,7 @@ class Handler(BaseHTTPRequestHandler):
 class Provider(HTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.clock, self.published, self.requests, self.status = ManualClock(), ["RS256"], [], 200
+        self.clock, self.published, self.requests, self.status = ManualClock(START_WALL_MS), ["RS256"], [], 200
         self.url = f"http://127.0.0.1:{self.server_port}/"
 
     def token(self, algorithm="RS256", key=None, kid=None, **claims):

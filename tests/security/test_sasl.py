@@ -17,7 +17,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.security.sasl import scram
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (
     PASSWORD,
@@ -199,7 +199,7 @@ async def test_initial_users_do_not_replace_stored_ones(tmp_path):
 
 @asynchronous
 async def test_a_delegation_token_survives_restarts_until_it_expires(tmp_path):
-    clock, stored = ManualClock(), SASL | {"log.dirs": str(tmp_path)}
+    clock, stored = ManualClock(START_WALL_MS), SASL | {"log.dirs": str(tmp_path)}
     settings = stored | {"delegation.token.secret.key": "k", "delegation.token.expiry.time.ms": "60000"}
     async with (
         running_broker(settings, clock=clock) as running,

@@ -17,7 +17,7 @@ from ottla.config.resource_type import ResourceType
 from ottla.dialects.listener import Listener
 from ottla.model import TopicPartition
 from ottla.server import Server, StartError
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.storage.harness import make_batch
 
@@ -130,7 +130,7 @@ def test_a_topic_whose_deletion_was_lost_has_its_records(tmp_path: Path) -> None
 def test_a_snapshot_is_written_by_age(tmp_path: Path) -> None:
     async def scenario() -> None:
         settings = {"log.dirs": str(tmp_path), "metadata.log.max.snapshot.interval.ms": "3600000"}
-        async with running_broker(settings, clock=ManualClock()) as running:
+        async with running_broker(settings, clock=ManualClock(START_WALL_MS)) as running:
             assert len(list((tmp_path / METADATA).glob("*.checkpoint"))) == 1
             running.advance(HOUR_S)
             assert len(list((tmp_path / METADATA).glob("*.checkpoint"))) == 2

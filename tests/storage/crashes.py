@@ -25,7 +25,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import MetaProperties
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, ManualOffload, take_bytes
@@ -165,7 +165,7 @@ def open_manager(files: FileSystem, clock: ManualClock, offload: ManualOffload) 
 
 def count_calls(seed: int, steps: int) -> int:
     """Return how many changes of the file system a whole workload makes."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     faults = Faults(Random(seed))
     Workload(FaultyFileSystem(MemoryFileSystem(clock), faults), clock, seed).run(steps)
     return faults.calls
@@ -173,7 +173,7 @@ def count_calls(seed: int, steps: int) -> int:
 
 def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
     """Run, crash at a call, start again and check; then crash while starting, at a random call, and check again."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
     workload: Workload | None = None
@@ -198,7 +198,7 @@ def crash(seed: int, steps: int, cut_at: int, *, is_power_cut: bool) -> None:
 
 def kill_then_cut_power(seed: int, steps: int, cut_at: int) -> None:
     """Kill the process at a call, start again, perhaps stop in order, and cut the power: what was readable stays."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 7_919 + cut_at)
     memory = MemoryFileSystem(clock)
     workload: Workload | None = None

@@ -23,7 +23,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 GOLDEN = Path(__file__).parent.parent / "golden"
 TP = TopicPartition("t", 0)
@@ -88,7 +88,7 @@ def make_host(
     offload = ManualOffload()
     filesystem = LocalFileSystem() if filesystem is None else filesystem
     host = LogContext(
-        clock=ManualClock() if clock is None else clock,
+        clock=ManualClock(START_WALL_MS) if clock is None else clock,
         filesystem=filesystem,
         offload=offload,
         open_files=OpenFiles(filesystem),
@@ -119,7 +119,7 @@ def make_manager(
     settings = {"log.dirs": str(directory), "ottla.flush.policy": "fsync" if fsync else "os", **(properties or {})}
     return LogManager(
         BrokerConfig.from_properties(settings),
-        ManualClock() if clock is None else clock,
+        ManualClock(START_WALL_MS) if clock is None else clock,
         ManualOffload() if offload is None else offload,
         LocalFileSystem() if filesystem is None else filesystem,
     )
@@ -136,7 +136,7 @@ class Kept:
     """A manager with its housekeeper, on a clock that is moved by hand."""
 
     def __init__(self, directory: Path, **settings: Any) -> None:
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         self.timers = Timers()
         self.offload = ManualOffload()
         self.manager = start_manager(directory, clock=self.clock, offload=self.offload, **settings)

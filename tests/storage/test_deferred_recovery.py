@@ -9,7 +9,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.loader import DEFERRED_BYTES, MANY_LOGS
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, start_manager
@@ -24,7 +24,7 @@ class Restarted(FaultyFileSystem):
     """A killed broker's files, and the manager that was started on them."""
 
     def __init__(self, *, can_sync_volume=True):
-        memory = MemoryFileSystem(ManualClock())
+        memory = MemoryFileSystem(ManualClock(START_WALL_MS))
         killed = start_manager(DATA, filesystem=memory)
         for partition in PARTITIONS:
             killed.create(partition, TOPIC_ID, LogConfig())

@@ -18,7 +18,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import (
@@ -330,7 +330,7 @@ def after_power_cut(memory: MemoryFileSystem, seed: int) -> LogManager:
 @pytest.mark.parametrize("seed", range(20))
 def test_what_a_killed_broker_left_in_memory_is_synced_before_it_counts(seed: int) -> None:
     """Neither rolled segments nor names were flushed; the next broker finds them, builds on them, and power goes."""
-    memory, config = MemoryFileSystem(ManualClock()), LogConfig(internal_segment_bytes=150)
+    memory, config = MemoryFileSystem(ManualClock(START_WALL_MS)), LogConfig(internal_segment_bytes=150)
     killed = start_manager(Path("/data"), fsync=True, filesystem=memory)
     killed.create(TP, TOPIC_ID, config)
     for _ in range(6):
@@ -350,7 +350,11 @@ def test_what_a_killed_broker_left_in_memory_is_synced_before_it_counts(seed: in
 @pytest.mark.parametrize("seed", range(10))
 def test_aborted_transactions_survive_a_power_cut_after_the_stop(seed: int, *, is_clean: bool) -> None:
     """A transaction index that is gone is not missed by anyone, but readers of committed records need it."""
-    memory, offload, config = MemoryFileSystem(ManualClock()), ManualOffload(), LogConfig(internal_segment_bytes=150)
+    memory, offload, config = (
+        MemoryFileSystem(ManualClock(START_WALL_MS)),
+        ManualOffload(),
+        LogConfig(internal_segment_bytes=150),
+    )
     manager = start_manager(Path("/data"), fsync=True, filesystem=memory, offload=offload)
     manager.create(TP, TOPIC_ID, config)
     for sequence in range(2):
@@ -386,7 +390,7 @@ class SyncedNames(LocalFileSystem):
 @pytest.mark.parametrize("fsync", [False, True])
 def test_indexes_and_epochs_survive_a_power_cut_after_the_stop(seed: int, *, fsync: bool) -> None:
     """Nobody checks them after a clean stop: times would be searched in a short index, and epochs be unknown."""
-    clock, offload = ManualClock(), ManualOffload()
+    clock, offload = ManualClock(START_WALL_MS), ManualOffload()
     memory = MemoryFileSystem(clock)
     manager = make_manager(Path("/data"), fsync=fsync, filesystem=memory, offload=offload, clock=clock)
     manager.open()
@@ -459,7 +463,7 @@ def test_settings_hold_from_the_next_append_on(tmp_path: Path) -> None:
 
 
 def test_silent_producers_are_forgotten_when_that_is_due(tmp_path: Path) -> None:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     manager = start_manager(tmp_path, clock=clock)
     manager.create(TP, TOPIC_ID, LogConfig())
     manager.begin_append(TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=0), leader_epoch=0)
@@ -578,7 +582,7 @@ def test_read_gives_the_appended_bytes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("seed", range(5))
 def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) -> None:
     """A new topic's first records are flushed before the metadata is: then they bring it to disk themselves."""
-    files, offload = MemoryFileSystem(ManualClock()), ManualOffload()
+    files, offload = MemoryFileSystem(ManualClock(START_WALL_MS)), ManualOffload()
     manager = start_manager(Path("/data"), fsync=True, filesystem=files, offload=offload)
     metadata = manager.loader.open_metadata_log(manager.directories[0], LogConfig(), 0)
     metadata.append(make_batch(), leader_epoch=0)

@@ -25,7 +25,7 @@ PARTITION = TopicPartition(*SHARD)
 def test_appended_records_are_loaded_in_order(tmp_path: Path) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(internal_segment_bytes=400))
-    store: StateStore = LocalStateStore(logs, ManualClock())
+    store: StateStore = LocalStateStore(logs, ManualClock(START_WALL_MS))
     written = [[StateRecord(b"k%d" % index, b"v"), StateRecord(b"gone", None)] for index in range(20)]
     for records in written:
         assert store.append(SHARD, records, epoch=2).is_durable
@@ -41,7 +41,7 @@ def test_appended_records_are_loaded_in_order(tmp_path: Path) -> None:
 def test_of_control_records_only_the_end_of_a_transaction_is_told(tmp_path: Path) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig())
-    store = LocalStateStore(logs, ManualClock())
+    store = LocalStateStore(logs, ManualClock(START_WALL_MS))
     store.append(SHARD, [StateRecord(b"k", b"v")], epoch=0)
     marker = EndTransactionMarker(ControlType.COMMIT, 0)
     batch = end_transaction_batch(marker, producer_id=1, producer_epoch=0, timestamp_ms=5)
@@ -60,7 +60,7 @@ def test_records_of_a_transaction_come_with_their_producer(tmp_path: Path) -> No
     builder.append(5, b"k", b"v")
     logs.begin_append(PARTITION, bytearray(builder.build()), leader_epoch=0)
 
-    (batch,) = LocalStateStore(logs, ManualClock()).load(SHARD)
+    (batch,) = LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD)
 
     assert (list(batch.records), batch.producer_id, batch.is_commit) == ([StateRecord(b"k", b"v")], 7, None)
 
@@ -69,7 +69,7 @@ def test_records_of_a_transaction_come_with_their_producer(tmp_path: Path) -> No
 def test_offsets_are_stored_in_the_codec_that_was_set(tmp_path: Path, codec: Codec) -> None:
     logs = start_manager(tmp_path)
     other = Shard("__share_group_state", 0)
-    store = LocalStateStore(logs, ManualClock(), codec)
+    store = LocalStateStore(logs, ManualClock(START_WALL_MS), codec)
     record = StateRecord(b"k", b"value " * 100)
     for shard, expected in ((SHARD, codec), (other, Codec.NONE)):
         partition = TopicPartition(*shard)
@@ -85,14 +85,14 @@ def test_offsets_are_stored_in_the_codec_that_was_set(tmp_path: Path, codec: Cod
 def test_empty_shard_loads_nothing(tmp_path: Path) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig())
-    assert list(LocalStateStore(logs, ManualClock()).load(SHARD)) == []
+    assert list(LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD)) == []
 
 
 def test_a_load_ends_where_the_offset_of_a_batch_went_back(tmp_path: Path) -> None:
     """What is damaged after a clean stop is not looked for; a start that read the same batches for ever would hang."""
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(index_interval_bytes=1))
-    store = LocalStateStore(logs, ManualClock())
+    store = LocalStateStore(logs, ManualClock(START_WALL_MS))
     for number in range(4):
         store.append(SHARD, [StateRecord(b"k%d" % number, b"v")], epoch=0)
     path = tmp_path / f"{PARTITION}" / f"{0:020d}.log"
@@ -113,7 +113,7 @@ def stored_batches(tmp_path: Path, count: int = RECORD_BATCHES) -> tuple[list[Pa
     """Return the segments of a shard with so many batches of equal size in them, and that size."""
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(internal_segment_bytes=800))
-    store = LocalStateStore(logs, ManualClock())
+    store = LocalStateStore(logs, ManualClock(START_WALL_MS))
     for number in range(count):
         store.append(SHARD, [StateRecord(b"k%02d" % number, b"v")], epoch=0)
     logs.close()
@@ -126,7 +126,7 @@ def load_again(tmp_path: Path) -> list[bytes | None]:
     """Return the keys of what is loaded after a clean stop."""
     logs = start_manager(tmp_path)
     try:
-        batches = list(LocalStateStore(logs, ManualClock()).load(SHARD))
+        batches = list(LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD))
     finally:
         logs.close()
     return [record.key for batch in batches for record in batch.records]
@@ -192,7 +192,7 @@ def test_what_was_damaged_is_loaded_once_it_is_whole_again(tmp_path: Path) -> No
 def test_batches_of_any_size_are_loaded(tmp_path: Path, value_bytes: int) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig(segment_bytes=3 * LOAD_BYTES))
-    store = LocalStateStore(logs, ManualClock())
+    store = LocalStateStore(logs, ManualClock(START_WALL_MS))
     written = [StateRecord(b"k%d" % number, b"%d" % number * value_bytes) for number in range(9)]
     for record in written:
         store.append(SHARD, [record, StateRecord(b"small", b"")], epoch=0)
@@ -202,7 +202,7 @@ def test_batches_of_any_size_are_loaded(tmp_path: Path, value_bytes: int) -> Non
 
 def test_a_log_that_could_not_be_made_yet_is_empty(tmp_path: Path) -> None:
     """Its topic is recorded, and the disk was full when the log was due; the first append makes it."""
-    assert list(LocalStateStore(start_manager(tmp_path), ManualClock()).load(SHARD)) == []
+    assert list(LocalStateStore(start_manager(tmp_path), ManualClock(START_WALL_MS)).load(SHARD)) == []
 
 
 def test_a_disk_that_gives_an_error_is_told_with_the_place(tmp_path: Path) -> None:
@@ -213,4 +213,4 @@ def test_a_disk_that_gives_an_error_is_told_with_the_place(tmp_path: Path) -> No
     Path(segment.file.path).mkdir()
 
     with pytest.raises(KafkaStorageError, match=f"{segment.file.path}, byte 0: .*Is a directory"):
-        list(LocalStateStore(logs, ManualClock()).load(SHARD))
+        list(LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD))

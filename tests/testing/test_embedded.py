@@ -4,10 +4,11 @@ import asyncio
 import os
 import tempfile
 import threading
+import time
 
 import pytest
 
-from ottla.client import Producer, sync
+from ottla.client import Consumer, Producer, sync
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError
 from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
@@ -138,3 +139,23 @@ def test_a_manual_clock_accepts_current_timestamps():
             return await (await producer.send("t", b"x"))
 
     assert asyncio.run(scenario()).offset == 0
+
+
+def test_a_manual_clock_starts_at_the_present():
+    assert ManualClock().wall_ms() / 1000 == pytest.approx(time.time(), abs=60)
+
+
+def test_a_group_forms_on_a_bare_broker_without_time_passing():
+    async def scenario():
+        async with running_broker(clock=ManualClock()) as running, Producer(running.address) as producer:
+            await producer.send_and_wait("t", b"x")
+            async with Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
+                await consumer.subscribe("t")
+                return await consumer.next_record(30_000)
+
+    assert asyncio.run(scenario()).value == b"x"
+
+
+def test_a_bare_broker_rejects_a_truncated_setting_name():
+    with pytest.raises(RuntimeError, match="did you mean"), broker_in_thread({"auto.create.topics": False}):
+        pass

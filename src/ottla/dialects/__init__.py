@@ -1,1 +1,1 @@
-"""Wire protocol servers. Each dialect decodes requests, calls `Broker` and encodes the responses."""
+"""Wire protocol servers. Each one decodes requests, calls `Broker` and encodes the responses."""

@@ -26,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 
 class TlsDialect:
-    """Serves another dialect over TLS. `failures` counts failed handshakes."""
+    """Serves another wire protocol over TLS. `failures` counts failed handshakes."""
 
     def __init__(self, inner: Dialect, tls: ServerTls, broker: Broker, workers: WorkQueue) -> None:
         self.inner = inner

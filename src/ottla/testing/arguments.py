@@ -12,7 +12,7 @@ from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.values import ConfigError
 
 MAX_SECONDS: Final = 100 * 365 * 86_400
-TYPO_SIMILARITY: Final = 0.85
+TYPO_SIMILARITY: Final = 0.8
 
 
 def nearest(name: str, known: Iterable[str], similarity: float = 0.5) -> str | None:
@@ -33,9 +33,9 @@ def unknown(kind: str, name: object, known: Iterable[str]) -> str:
 
 
 def check_seconds(name: str, seconds: float, maximum: int = MAX_SECONDS) -> None:
-    """Raise `ValueError` for a duration that is negative, too long or NaN."""
-    if not 0 <= seconds <= maximum:
-        raise ValueError(f"{name} is {seconds!r}; expected 0 to {maximum}")
+    """Raise `ValueError` for a duration that is negative, too long or not a number."""
+    if not isinstance(seconds, int | float) or not 0 <= seconds <= maximum:
+        raise ValueError(f"{name} is {seconds!r}; expected 0 to {maximum} seconds")
 
 
 def check_integer(name: str, value: object, minimum: int) -> None:

@@ -9,23 +9,21 @@ from ottla.clock import SystemClock
 __all__ = ["START_WALL_MS", "ManualClock"]
 
 START_WALL_MS: Final = 1_750_000_000_000
-"""The reproducible default time, 2025-06-15."""
+"""A fixed time for reproducible tests, 2025-06-15."""
 
 
 class ManualClock:
     """A `Clock` that stands still between calls of `advance`.
 
     Args:
-        wall_ms: The start time in epoch milliseconds. Without one, the clock reads `START_WALL_MS` until
-            `running_broker` moves it to the present, so that clients' timestamps are valid.
+        wall_ms: The start time in epoch milliseconds; by default the present, so that clients' timestamps are valid.
         monotonic: The first value of the monotonic clock, in seconds.
     """
 
-    __slots__ = ("_is_set", "_monotonic", "_wall_ms")
+    __slots__ = ("_monotonic", "_wall_ms")
 
     def __init__(self, wall_ms: int | None = None, monotonic: float = 0.0) -> None:
-        self._is_set = wall_ms is not None
-        self._wall_ms = float(START_WALL_MS if wall_ms is None else wall_ms)
+        self._wall_ms = float(SystemClock().wall_ms() if wall_ms is None else wall_ms)
         self._monotonic = monotonic
 
     def wall_ms(self) -> int:
@@ -56,10 +54,4 @@ class ManualClock:
         Args:
             wall_ms: The new time in epoch milliseconds, which may be earlier.
         """
-        self._is_set = True
         self._wall_ms = float(wall_ms)
-
-    def default_to_now(self) -> None:
-        """Set the wall clock to the real time, unless it has been given a time before."""
-        if not self._is_set:
-            self.set_wall_ms(SystemClock().wall_ms())

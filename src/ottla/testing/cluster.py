@@ -1,4 +1,4 @@
-"""A bare in-process broker with Kafka's defaults. `EmbeddedBroker` adds helpers, faults and faster groups."""
+"""A bare in-process broker with few changed defaults. `EmbeddedBroker` adds helpers and faults."""
 
 from __future__ import annotations
 
@@ -19,8 +19,9 @@ __all__ = ["TEST_SETTINGS", "RunningBroker", "broker_in_thread", "running_broker
 TEST_SETTINGS: Final[Mapping[str, str]] = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
     "ottla.flush.policy": "os",
+    "group.initial.rebalance.delay.ms": "0",
 }
-"""The defaults of every test broker: a free loopback port, and no waiting for the disk."""
+"""The defaults of every test broker: a free loopback port, and no waiting for the disk or for more group members."""
 
 
 class RunningBroker:
@@ -80,8 +81,6 @@ async def running_broker(
         ConfigError: A setting is invalid or misspelt.
         StartError: A port or directory cannot be used.
     """
-    if isinstance(clock, ManualClock):
-        clock.default_to_now()
     with _properties(settings or {}) as properties:
         server = Server(parse_config(properties, allows_foreign=True), clock=clock)
         await server.start()

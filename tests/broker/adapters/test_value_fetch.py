@@ -15,7 +15,7 @@ from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.records.builder import BatchBuilder
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 
 TP = TopicPartition("t", 0)
@@ -59,7 +59,7 @@ def run(tmp_path: Path) -> Callable[[Callable[[RunningBroker], Awaitable[None]]]
 
     def runner(test: Callable[[RunningBroker], Awaitable[None]]) -> None:
         async def main() -> None:
-            async with running_broker({"log.dirs": str(tmp_path)}, clock=ManualClock()) as running:
+            async with running_broker({"log.dirs": str(tmp_path)}, clock=ManualClock(START_WALL_MS)) as running:
                 running.broker.metadata.create_topics([NewTopic("t", 1, configs=[("segment.bytes", str(MIB))])])
                 await test(running)
 

@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.admin.telemetry import PUSH_INTERVAL_MS, REMEMBERED_CLIENTS, SUBSCRIPTION_ID, Telemetry
 from ottla.errors import KafkaError
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 NOBODY = bytes(16)
 INTERVAL_S = PUSH_INTERVAL_MS / 1000
@@ -18,7 +18,7 @@ class Bench:
     """Telemetry on a clock that stands still, with ids that count."""
 
     def __init__(self) -> None:
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         numbers = itertools.count(100)
         self.telemetry = Telemetry(self.clock, lambda: next(numbers).to_bytes(16, "big"))
 

@@ -21,14 +21,16 @@ from ottla.broker.partition import PartitionRead
 from ottla.engine import LogOffsets
 from ottla.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch, OffsetOutOfRange
 from ottla.model import ZERO_TOPIC_ID
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 EVICTION_SECONDS = 120.0
 
 
 def sessions(clock: ManualClock | None = None, *, slots: int = 10) -> FetchSessions:
     ids = iter(range(100, 1000))
-    return FetchSessions(clock or ManualClock(), lambda: next(ids), slots=slots, eviction_seconds=EVICTION_SECONDS)
+    return FetchSessions(
+        clock or ManualClock(START_WALL_MS), lambda: next(ids), slots=slots, eviction_seconds=EVICTION_SECONDS
+    )
 
 
 def asked(*partitions: int, offset: int = 0) -> dict[PartitionKey, FetchEntry]:
@@ -152,7 +154,7 @@ def test_a_full_cache_answers_without_a_session() -> None:
 
 
 def test_a_session_unused_for_the_eviction_time_gives_up_its_slot() -> None:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     cache = sessions(clock, slots=1)
     cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0, 1, 2))
     clock.advance(EVICTION_SECONDS + 1)
@@ -161,7 +163,7 @@ def test_a_session_unused_for_the_eviction_time_gives_up_its_slot() -> None:
 
 
 def test_a_larger_session_takes_the_slot_of_a_smaller_one_that_had_its_time() -> None:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     cache = sessions(clock, slots=1)
     told(cache.resume(NO_SESSION, INITIAL_EPOCH, asked(0)))
     clock.advance(EVICTION_SECONDS + 1)

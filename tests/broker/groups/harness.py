@@ -30,7 +30,7 @@ from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import new_ticket, state_of
 
 PARTITIONS = 4
@@ -201,7 +201,7 @@ class Bench:
 
     def __init__(self, store: MemoryShards | None = None, clock: ManualClock | None = None, **settings: str) -> None:
         self.store = store or MemoryShards()
-        self.clock = clock or ManualClock()
+        self.clock = clock or ManualClock(START_WALL_MS)
         self.timers = Timers()
         named = {name.replace("_", "."): value for name, value in settings.items()}
         self.settings = CurrentConfig(BrokerConfig.from_properties({**SETTINGS, **named}))

@@ -22,7 +22,7 @@ from ottla.protocol.internal.group_records import (
     GroupMetadataValue,
 )
 from ottla.protocol.primitives import DecodeError
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import Bench, MemoryShards, shard_services
 
 SHARD = Shard("__consumer_offsets", 0)
@@ -61,7 +61,7 @@ class Log:
         return self
 
     def load(self) -> GroupShard:
-        log = ShardLog(SHARD, 0, shard_services(self.store, Timers(), ManualClock()), pytest.fail)
+        log = ShardLog(SHARD, 0, shard_services(self.store, Timers(), ManualClock(START_WALL_MS)), pytest.fail)
         shard = GroupShard(log, make_simple_group=ClassicGroup)
         run_to_completion(shard.load())
         return shard

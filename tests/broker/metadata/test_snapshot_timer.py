@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.clock import Timers
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
 
 HOUR_S = 3600.0
 
 
 def test_a_snapshot_is_written_an_hour_after_the_first_record_that_is_in_none() -> None:
-    store, timers, clock = MemoryStore(), Timers(), ManualClock()
+    store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)
     clock.advance(HOUR_S - 1)
@@ -24,7 +24,7 @@ def test_a_snapshot_is_written_an_hour_after_the_first_record_that_is_in_none() 
 
 
 def test_while_everything_is_in_a_snapshot_nothing_waits() -> None:
-    store, timers, clock = MemoryStore(), Timers(), ManualClock()
+    store, timers, clock = MemoryStore(), Timers(), ManualClock(START_WALL_MS)
     controller = start(store)
     controller.watch_snapshot_age(timers, clock)
     controller.snapshot()
@@ -42,7 +42,7 @@ def test_a_snapshot_that_fails_is_tried_again() -> None:
                 raise OSError("no space left")
             super().snapshot(*arguments)  # type: ignore[arg-type]
 
-    store, timers, clock = FullDisk(), Timers(), ManualClock()
+    store, timers, clock = FullDisk(), Timers(), ManualClock(START_WALL_MS)
     start(store).watch_snapshot_age(timers, clock)
     clock.advance(HOUR_S)
     timers.run_due(clock.monotonic())
@@ -55,5 +55,5 @@ def test_a_snapshot_that_fails_is_tried_again() -> None:
 
 def test_an_interval_of_0_means_never() -> None:
     timers = Timers()
-    start(metadata_log_max_snapshot_interval_ms="0").watch_snapshot_age(timers, ManualClock())
+    start(metadata_log_max_snapshot_interval_ms="0").watch_snapshot_age(timers, ManualClock(START_WALL_MS))
     assert len(timers) == 0

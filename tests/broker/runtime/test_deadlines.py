@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.clock import Timers
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 
 class Watch:
     """One deadline, and how often it expired."""
 
     def __init__(self) -> None:
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         self.timers = Timers()
         self.expired = 0
         self.deadline = Deadline(self.timers, self.clock, self._expire)

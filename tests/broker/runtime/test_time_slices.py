@@ -11,14 +11,14 @@ import pytest
 
 from ottla.broker.runtime.time_slices import PAUSE_SECONDS, SLICE_SECONDS, Steps, TimeSlices
 from ottla.clock import Timers
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 
 class Loop:
     """A loop on which every step takes time, and nothing else does."""
 
     def __init__(self) -> None:
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         self.timers = Timers()
         self.time_slices = TimeSlices(self.timers, self.clock)
         self.done: list[tuple[str, int]] = []

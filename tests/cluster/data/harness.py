@@ -17,7 +17,7 @@ from ottla.engine import Pending, ReadLimit
 from ottla.model import IsolationLevel, ProducerIdentity, TopicId, TopicPartition, TxnMarker
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.engine.test_engine import bytes_of
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
@@ -153,7 +153,7 @@ class Cluster:
         self.run, self.directory = runner.run, directory
         self.database_url, self.store_url = database_url, store_url
         self.offload = LoopOffload(runner.get_loop())
-        self.clock, self.config, self.epoch = ManualClock(), LogConfig(), -1
+        self.clock, self.config, self.epoch = ManualClock(START_WALL_MS), LogConfig(), -1
         self.nodes = []
         self.services = None
 

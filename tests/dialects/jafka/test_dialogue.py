@@ -22,7 +22,7 @@ from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.support.turns import BusyClock
 
@@ -524,7 +524,7 @@ def test_what_is_not_flushed_is_not_there_until_its_time_comes(run: Any) -> None
         assert await client.ask(fetch("t", 0, 15, 16)) == plain(f"00000012 0000 {WORLD}")
         client.close()
 
-    run(test, settings, ManualClock())
+    run(test, settings, ManualClock(START_WALL_MS))
 
 
 def test_single_topics_have_times_of_their_own(run: Any) -> None:
@@ -548,7 +548,7 @@ def test_single_topics_have_times_of_their_own(run: Any) -> None:
         assert [config.retention_ms for config in configs] == [2 * 3_600_000, 168 * 3_600_000]
         client.close()
 
-    run(test, settings, ManualClock())
+    run(test, settings, ManualClock(START_WALL_MS))
 
 
 # ---- HTTP

@@ -10,7 +10,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Peer
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.dialects.kafka.test_session import TOPIC, Conversation, fetch, produce
 
@@ -95,7 +95,7 @@ def test_a_failed_creation_is_not_charged(bench):
 
 
 def test_past_clients_use_no_memory():
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     buckets = Buckets(clock)
     buckets.get("busy", 1, 1).level += 1_000_000
     for number in range(5 * MIN_PURGE_SIZE):

@@ -16,7 +16,7 @@ from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
 from ottla.records.builder import BatchBuilder
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, broker_in_thread, running_broker
 
 LISTENERS = {"listeners": "PLAINTEXT://127.0.0.1:0,LITE://127.0.0.1:0"}
@@ -237,7 +237,7 @@ def test_a_fetch_waits_for_as_many_records_as_it_wants(run: Any) -> None:
         append(running, b"two")
         assert await asked == plain("00000002 00000003 6f6e65 00000003 74776f")
 
-    run(test, clock=ManualClock())
+    run(test, clock=ManualClock(START_WALL_MS))
 
 
 def test_a_fetch_whose_time_is_over_gets_what_there_is(run: Any) -> None:
@@ -252,7 +252,7 @@ def test_a_fetch_whose_time_is_over_gets_what_there_is(run: Any) -> None:
             running.advance(0.2)
             assert await asked == plain(answer)
 
-    run(test, clock=ManualClock())
+    run(test, clock=ManualClock(START_WALL_MS))
 
 
 def test_a_waiting_fetch_is_answered_when_the_server_stops(run: Any) -> None:

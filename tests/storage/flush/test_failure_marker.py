@@ -12,7 +12,7 @@ from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
 from ottla.storage.flush.failure_marker import MARK
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager, take_bytes
 
@@ -45,7 +45,7 @@ def fail_a_flush(memory: MemoryFileSystem, *, durable: int = 4, lost: int = 2) -
 @pytest.mark.parametrize("seed", range(8))
 def test_records_behind_a_failed_flush_survive_the_power_cut_after_the_restart(seed: int) -> None:
     """The system says that all is on disk, and the pages of the failed flush are not."""
-    left = fail_a_flush(MemoryFileSystem(ManualClock()))
+    left = fail_a_flush(MemoryFileSystem(ManualClock(START_WALL_MS)))
     manager, offload = begin(left)
     assert manager.offsets(TP).high_watermark == 6
     assert all(append(manager, offload, 2))
@@ -59,7 +59,7 @@ def test_records_behind_a_failed_flush_survive_the_power_cut_after_the_restart(s
 
 
 def test_a_log_that_still_cannot_be_synced_stays_closed() -> None:
-    left = fail_a_flush(MemoryFileSystem(ManualClock()))
+    left = fail_a_flush(MemoryFileSystem(ManualClock(START_WALL_MS)))
     left.sync_fails = lambda path: path.endswith(".log.tmp")
     manager, _ = begin(left)
     with pytest.raises(KafkaStorageError, match="cannot be opened"):
@@ -71,7 +71,7 @@ def test_a_log_that_still_cannot_be_synced_stays_closed() -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_recovery_that_cannot_sync_is_a_failed_flush(seed: int) -> None:
-    memory = MemoryFileSystem(ManualClock())
+    memory = MemoryFileSystem(ManualClock(START_WALL_MS))
     manager, _ = begin(memory)
     for _ in range(3):
         manager.begin_append(TP, make_batch(), leader_epoch=0)
@@ -88,6 +88,6 @@ def test_a_recovery_that_cannot_sync_is_a_failed_flush(seed: int) -> None:
 
 
 def test_only_segments_in_doubt_are_written_anew(caplog: pytest.LogCaptureFixture) -> None:
-    left = fail_a_flush(MemoryFileSystem(ManualClock()), durable=9, lost=1)
+    left = fail_a_flush(MemoryFileSystem(ManualClock(START_WALL_MS)), durable=9, lost=1)
     begin(left)
     assert "rewrote 1 segments from offset 9 on" in caplog.text

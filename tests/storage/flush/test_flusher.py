@@ -15,7 +15,7 @@ from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES, flush_concurrency
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import (
@@ -281,7 +281,7 @@ class ShortOfDescriptors:
     def __init__(self, call: str) -> None:
         self.is_short = False
         self.pauses = 0
-        clock = ManualClock()
+        clock = ManualClock(START_WALL_MS)
         faults = Faults(Random(1))
         faults.error = errno.EMFILE
         faults.fails = lambda tried, _: self.is_short and tried == call

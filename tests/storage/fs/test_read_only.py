@@ -13,7 +13,7 @@ import pytest
 
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import OverlayFileSystem, ReadOnlyFiles
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 
 DIRECTORIES = ("/data", "/data/t-0", "/data/t-1", "/data/t-2")
@@ -21,7 +21,7 @@ NAMES = ("a.log", "b.log", "c.index", "d.snapshot")
 
 
 def filled() -> MemoryFileSystem:
-    files = MemoryFileSystem(ManualClock())
+    files = MemoryFileSystem(ManualClock(START_WALL_MS))
     for directory in DIRECTORIES[:3]:
         files.make_directory(directory)
         for name in NAMES[:3]:
@@ -78,7 +78,7 @@ def change(files: FileSystem, dice: Random) -> None:
 def test_changes_are_seen_above_and_not_made_below(seed: int) -> None:
     below, plain = filled(), filled()
     before = contents(below)
-    above = OverlayFileSystem(below, ManualClock())
+    above = OverlayFileSystem(below, ManualClock(START_WALL_MS))
     for step in range(40):
         change(above, Random(seed * 1_000 + step))
         change(plain, Random(seed * 1_000 + step))
@@ -89,7 +89,7 @@ def test_changes_are_seen_above_and_not_made_below(seed: int) -> None:
 def test_a_file_that_was_cut_is_still_read_from_below() -> None:
     """Its descriptor goes to `sendfile`; what was cut is beyond its size."""
     below = filled()
-    above = OverlayFileSystem(below, ManualClock())
+    above = OverlayFileSystem(below, ManualClock(START_WALL_MS))
     file = above.open("/data/t-0/a.log")
     whole = file.size()
     file.truncate(4)
@@ -100,7 +100,7 @@ def test_a_file_that_was_cut_is_still_read_from_below() -> None:
 
 
 def test_what_is_in_memory_has_a_descriptor_too() -> None:
-    above = OverlayFileSystem(filled(), ManualClock())
+    above = OverlayFileSystem(filled(), ManualClock(START_WALL_MS))
     file = above.open("/data/t-0/a.log")
     file.truncate(4)
     file.append(b"!")
@@ -109,7 +109,7 @@ def test_what_is_in_memory_has_a_descriptor_too() -> None:
 
 
 def test_what_is_not_there_is_missing(tmp_path: Path) -> None:
-    above = OverlayFileSystem(ReadOnlyFiles(), ManualClock())
+    above = OverlayFileSystem(ReadOnlyFiles(), ManualClock(START_WALL_MS))
     gone = str(tmp_path / "gone")
     calls: tuple[Callable[[], object], ...] = (
         lambda: above.read(gone),

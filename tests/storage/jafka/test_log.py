@@ -11,7 +11,7 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import FailingFileSystem, make_host
 from tests.storage.jafka.harness import SMALL, open_copy, segments
@@ -168,7 +168,7 @@ def test_positions_by_time(tmp_path: Path) -> None:
 
 
 def test_old_segments_go_and_positions_go_on(tmp_path: Path) -> None:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     log = open_copy(tmp_path, SMALL, host=make_host(clock=clock)[0])
     append(log, 4)
     clock.advance(0.9)

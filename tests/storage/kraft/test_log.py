@@ -37,7 +37,7 @@ from ottla.storage.kraft.snapshots import (
 )
 from ottla.storage.logdir.directory import DirectoryError, MetaProperties
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import GOLDEN, TOPIC_ID, TP, FailingFileSystem, ManualOffload, make_manager
@@ -61,7 +61,7 @@ def start(
     opens: bool = True,
 ) -> tuple[LogManager, MetadataLog]:
     """Bring the metadata log of a directory up to where it can be loaded, formatting it when it is new."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     filesystem = LocalFileSystem() if filesystem is None else filesystem
     manager = make_manager(directory, fsync=fsync, offload=offload, clock=clock, filesystem=filesystem)
     manager.open()
@@ -499,7 +499,7 @@ def test_what_is_on_disk_is_noted_again_when_there_is_room(tmp_path: Path) -> No
 def test_a_start_after_a_power_cut_has_all_that_was_acknowledged(seed: int) -> None:
     """And it starts, whatever the cut left of the rest."""
     dice = Random(seed)
-    memory, acknowledged = MemoryFileSystem(ManualClock()), [b"level"]
+    memory, acknowledged = MemoryFileSystem(ManualClock(START_WALL_MS)), [b"level"]
     sent = 0
     for _ in range(3):
         directory = Path("/data")

@@ -22,7 +22,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
 from ottla.storage.log.reader import SPAN_FROM_BYTES
 from ottla.storage.log.recovery import LoadPoint
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from tests.storage.harness import UNCLEAN, FailingFileSystem, make_batch, make_host, open_log, take_bytes
 
@@ -68,7 +68,7 @@ def test_log_rolls_by_the_time_of_the_records(tmp_path: Path) -> None:
 
 
 def test_log_without_timestamps_rolls_by_the_clock(tmp_path: Path) -> None:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     log = open_log(tmp_path, LogConfig(segment_ms=1000), host=make_host(clock=clock)[0])
     log.append(make_batch(timestamp_ms=-1), leader_epoch=0)
     clock.advance(2)

@@ -8,7 +8,7 @@ from random import Random
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager
@@ -54,7 +54,7 @@ def start(memory: MemoryFileSystem) -> tuple[LogManager, list[tuple[str, str]]]:
 
 def test_only_segments_from_the_recovery_point_on_are_read() -> None:
     """The checkpoint was written at 9, which three segments hold; two more records began a fourth."""
-    manager, seen = start(run(MemoryFileSystem(ManualClock()), checkpointed=9, behind=2))
+    manager, seen = start(run(MemoryFileSystem(ManualClock(START_WALL_MS)), checkpointed=9, behind=2))
     read = {path for call, path in seen if call == "pread"}
     assert {path for path in read if path.startswith("t-0")} == {"t-0/00000000000000000009.log"}
     assert {path for path in read if path.startswith("t-1")} == {"t-1/00000000000000000006.log"}
@@ -63,6 +63,6 @@ def test_only_segments_from_the_recovery_point_on_are_read() -> None:
 
 def test_only_logs_with_records_behind_the_recovery_point_are_synced() -> None:
     """Of thousands of partitions few were written to since the last checkpoint."""
-    _, seen = start(run(MemoryFileSystem(ManualClock()), checkpointed=4, behind=1))
+    _, seen = start(run(MemoryFileSystem(ManualClock(START_WALL_MS)), checkpointed=4, behind=1))
     synced = {path.split("/")[0] for call, path in seen if call.startswith("sync") and path.startswith("t-")}
     assert synced == {"t-0"}

@@ -15,7 +15,7 @@ from ottla.model import TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.creation import MAX_INLINE_CREATIONS, SLICE_SECONDS
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, make_manager, start_manager, take_bytes
 
 MANY = MAX_INLINE_CREATIONS + 20
@@ -42,7 +42,7 @@ class Bench:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.offload = ManualOffload()
-        self.clock = ManualClock()
+        self.clock = ManualClock(START_WALL_MS)
         self.disk = SlowDisk(self.clock)
         self.manager: LogManager = make_manager(directory, filesystem=self.disk, offload=self.offload, clock=self.clock)
         self.manager.open()

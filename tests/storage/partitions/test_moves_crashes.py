@@ -9,7 +9,7 @@ import pytest
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.storage.manager import LogManager
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage import crashes
@@ -40,7 +40,7 @@ class Moving(Workload):
 
 
 def count_calls(seed: int) -> int:
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     faults = Faults(Random(seed))
     Moving(FaultyFileSystem(MemoryFileSystem(clock), faults), clock, seed).run(STEPS)
     return faults.calls
@@ -48,7 +48,7 @@ def count_calls(seed: int) -> int:
 
 def crash(seed: int, cut_at: int, *, is_power_cut: bool) -> None:
     """Run, crash at a call, start again and go on with what was begun, crash again, and check what is there then."""
-    clock = ManualClock()
+    clock = ManualClock(START_WALL_MS)
     dice = Random(seed * 1_000_003 + cut_at)
     memory = MemoryFileSystem(clock)
     workload: Moving | None = None

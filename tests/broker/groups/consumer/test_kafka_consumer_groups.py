@@ -23,7 +23,7 @@ from ottla.engine import Shard, StateRecord
 from ottla.model import OFFSETS_TOPIC, parse_uuid
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record
 from ottla.storage.state_store import LocalStateStore
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.groups.harness import shard_services
 from tests.broker.metadata.harness import state_of
 from tests.storage.harness import GOLDEN, start_manager
@@ -43,7 +43,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> LocalStateStore:
     folder: Path = tmp_path_factory.mktemp("groups")
     with tarfile.open(DIRECTORIES / "groups.tar.gz") as archive:
         archive.extractall(folder, filter="fully_trusted")
-    return LocalStateStore(start_manager(folder / "kafka-logs"), ManualClock())
+    return LocalStateStore(start_manager(folder / "kafka-logs"), ManualClock(START_WALL_MS))
 
 
 @pytest.fixture(scope="module")
@@ -51,9 +51,9 @@ def coordinator(listed: Mapping[str, Any], store: LocalStateStore) -> GroupCoord
     topics = [TopicRecord(name=name, topic_id=parse_uuid(topic["id"])) for name, topic in listed["topics"].items()]
     served = FeatureLevelRecord(name="group.version", feature_level=1)
     settings = CurrentConfig(BrokerConfig.from_properties({}))
-    services = GroupServices(ManualClock(), settings, new_uuid=lambda: "")
+    services = GroupServices(ManualClock(START_WALL_MS), settings, new_uuid=lambda: "")
     made = GroupCoordinator(
-        runtime=shard_services(store, Timers(), ManualClock()),
+        runtime=shard_services(store, Timers(), ManualClock(START_WALL_MS)),
         services=services,
         share_calls=None,
         metadata=state_of(*topics, served),

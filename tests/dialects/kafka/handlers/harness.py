@@ -18,7 +18,7 @@ from ottla.protocol.messages.fetch import FetchResponse
 from ottla.protocol.messages.metadata import MetadataResponse
 from ottla.protocol.schema import Message
 from ottla.storage.state_store import LocalStateStore
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import MemoryStore, start
 from tests.storage.harness import ManualOffload, start_manager
 from tests.support.turns import finish
@@ -37,7 +37,7 @@ class Bench:
         membership = LocalMembership(1)
         membership.advertise(LISTENER, "localhost", 9092)
         logs = start_manager(directory, fsync=disk is not None, offload=disk)
-        self.timers, self.clock = Timers(), ManualClock()
+        self.timers, self.clock = Timers(), ManualClock(START_WALL_MS)
         self.broker = Broker(
             log=logs,
             directories=logs.directory_admin,
