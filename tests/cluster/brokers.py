@@ -79,8 +79,9 @@ class Cluster:
             list(pool.map(Node.stop, self.nodes))
 
     def restart(self):
-        self.stop()
-        self.start()
+        """Restart one broker after the other."""
+        for node in self.nodes:
+            node.restart()
 
     def kill(self):
         """Kill one broker, a different one each time."""

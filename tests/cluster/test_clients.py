@@ -34,8 +34,7 @@ def test_every_client_reads_its_records_from_another_leader(cluster):
 
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(write, range(len(clients))))
-    for node in cluster.nodes:
-        node.restart()
+    cluster.restart()
     for number, client in enumerate(clients):
         assert client.consume(f"t{number}", len(rows)) == rows, client.name
 

@@ -5,13 +5,17 @@ import asyncio
 import pytest
 
 from ottla.engine import Ticket
-from ottla.errors import NotLeaderOrFollower, RequestTimedOut
+from ottla.errors import CoordinatorLoadInProgress, NotLeaderOrFollower, RebalanceInProgress, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest
+from ottla.protocol.messages.heartbeat import HeartbeatRequest
+from ottla.protocol.messages.list_groups import ListGroupsRequest
 from ottla.protocol.messages.metadata import MetadataRequest
+from ottla.protocol.messages.sync_group import SyncGroupRequest
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.server import StartError
 from tests.cluster.control.harness import SHORT_LEASE, clustered, until
+from tests.support.transactions import find_coordinators
 from tests.support.wire import batch, fetch_request, produce_request
 
 
@@ -170,3 +174,16 @@ async def test_backpressure_holds_produce_requests(nodes, monkeypatch):
     relieved.settle()
     await held
     assert await node.room.read_all("t") == [(0, b"v"), (1, b"w")]
+
+
+@clustered
+async def test_a_loading_coordinator_responds_as_clients_expect(nodes, monkeypatch):
+    old = await nodes.start(1)
+    await find_coordinators(old.room)
+    new = await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
+    monkeypatch.setattr(new.control.leadership.log, "lead", lambda *_: Ticket(new.server._offload, 0, 0, 0, 0, False))
+    await nodes.stop(old)
+    member = {"group_id": "g", "member_id": "m", "generation_id": 1}
+    requests = (ListGroupsRequest(), HeartbeatRequest(**member), SyncGroupRequest(**member))
+    codes = [(await new.room.ask(request, 3)).error_code for request in requests]
+    assert codes == [CoordinatorLoadInProgress.code, 0, RebalanceInProgress.code]

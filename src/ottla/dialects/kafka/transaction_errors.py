@@ -8,6 +8,7 @@ from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
     ConcurrentTransactions,
     CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
     GroupIdNotFound,
     IllegalGeneration,
     InvalidProducerEpoch,
@@ -27,6 +28,7 @@ _FALLBACKS: Final[dict[tuple[int, type[KafkaError]], tuple[int, type[KafkaError]
     (ApiKey.END_TXN, ProducerFenced): (2, InvalidProducerEpoch),
     (ApiKey.PRODUCE, TransactionAbortable): (11, InvalidTxnState),
     (ApiKey.PRODUCE, ConcurrentTransactions): (12, NotEnoughReplicas),
+    (ApiKey.TXN_OFFSET_COMMIT, CoordinatorLoadInProgress): (2, CoordinatorNotAvailable),
     (ApiKey.TXN_OFFSET_COMMIT, TransactionAbortable): (4, InvalidTxnState),
     (ApiKey.TXN_OFFSET_COMMIT, ConcurrentTransactions): (5, CoordinatorLoadInProgress),
     (ApiKey.TXN_OFFSET_COMMIT, StaleMemberEpoch): (6, IllegalGeneration),

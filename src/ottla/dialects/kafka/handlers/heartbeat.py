@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import KafkaError
+from ottla.errors import CoordinatorLoadInProgress, KafkaError
 from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
 
 
@@ -12,6 +12,8 @@ def handle(request: HeartbeatRequest, context: RequestContext) -> HeartbeatRespo
         context.broker.groups.heartbeat(
             request.group_id, request.member_id, request.group_instance_id, request.generation_id
         )
+    except CoordinatorLoadInProgress:
+        pass  # as in Kafka: clients treat this error as fatal here, and sessions restart after the load
     except KafkaError as error:
         return HeartbeatResponse(error_code=error.code)
     return HeartbeatResponse()

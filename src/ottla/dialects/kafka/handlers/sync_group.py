@@ -10,7 +10,7 @@ from typing import Final
 from ottla.broker.groups.classic.requests import SyncOutcome, SyncRequest
 from ottla.dialects.kafka.handlers.group_rows import code_of, complete_once
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
-from ottla.errors import InconsistentGroupProtocol, NotCoordinator
+from ottla.errors import CoordinatorLoadInProgress, InconsistentGroupProtocol, NotCoordinator, RebalanceInProgress
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupResponse
 
 PROTOCOL_NEEDED_FROM_VERSION: Final = 5
@@ -38,6 +38,8 @@ def handle(request: SyncGroupRequest, context: RequestContext) -> SyncGroupRespo
 
 
 def _response(outcome: SyncOutcome) -> SyncGroupResponse:
+    if isinstance(outcome.error, CoordinatorLoadInProgress):  # as in Kafka: the rebalance was lost with the old shard
+        outcome = SyncOutcome(error=RebalanceInProgress())
     return SyncGroupResponse(
         error_code=code_of(outcome.error),
         protocol_type=outcome.protocol_type,
