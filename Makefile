@@ -20,6 +20,7 @@ SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
 FRANZ := .cache/interop/franz
+FRANZ_SHARE := .cache/interop/franz-share
 FRANZ_TRANSACTIONS := .cache/interop/franz-transactions
 QUIX := .cache/interop/quix/.complete
 LESSON := .cache/interop/lesson
@@ -88,6 +89,9 @@ test-install: $(INSTALLED) ## install as users do (git URL, sdist, wheel, image,
 $(FRANZ): $(wildcard tests/interop/clients/go/*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ .
 
+$(FRANZ_SHARE): $(wildcard tests/interop/clients/go-share/*)
+	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go build -mod=readonly -o $(CURDIR)/$@ .
+
 $(FRANZ_TRANSACTIONS): $(wildcard tests/interop/clients/go/transactions/* tests/interop/clients/go/go.*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./transactions
 
@@ -137,7 +141,7 @@ $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
-clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
 
 interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop

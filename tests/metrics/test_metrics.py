@@ -23,6 +23,8 @@ from ottla.security.development import create_setup
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.pages import ROOT
+from tests.support.share import ACCEPT, Queue
+from tests.support.wire import room_at
 
 ORDERS = TopicPartition("orders", 0)
 HOUR = 3600
@@ -40,6 +42,16 @@ async def lag(server):
     (records,), (seconds,) = samples("kafka_consumergroup_lag"), samples("ottla_consumergroup_lag_seconds")
     assert samples("kafka_consumergroup_lag_sum") == [records]
     return records, round(seconds / HOUR)
+
+
+@asynchronous
+async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
+    async with monitored(tmp_path) as server, room_at(server.address) as room:
+        worker = await (await Queue.create(room, name="orders")).worker()
+        await produce_aged(server, 9, 5, 2)
+        await worker.fetch(max_wait_ms=8000)
+        await worker.ack((0, 0, ACCEPT), (2, 2, ACCEPT))
+        assert await lag(server) == (1, 5)
 
 
 @asynchronous

@@ -109,6 +109,12 @@ class Queue:
         rows = [row for topic in response.groups[0].topics for row in topic.partitions]
         return {row.partition_index: (row.start_offset, row.lag) for row in rows}
 
+    async def finished(self):
+        async def has_no_lag():
+            return {lag for _, lag in (await self.progress()).values()} == {0}
+
+        await eventually(has_no_lag)
+
     async def delete(self):
         return error_name((await self.call("DELETE_GROUPS", groups_names=[self.name])).results[0].error_code)
 

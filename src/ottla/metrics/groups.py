@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.groups.group import GroupType
+from ottla.broker.groups.share.offsets import Progress
+from ottla.broker.runtime.loop import run_steps
 from ottla.errors import KafkaError
 from ottla.metrics.lag import LagReader
 from ottla.metrics.scrape import Family, Scrape
@@ -15,16 +21,21 @@ _TOPIC: Final = (*_GROUP, "topic")
 _PARTITION: Final = (*_TOPIC, "partition")
 INFO: Final = Family("ottla_group_info", "A group's type and state.", (*_GROUP, "type", "state"))
 MEMBERS: Final = Family("kafka_consumergroup_members", "Members of the group.", _GROUP)
-OFFSET: Final = Family("kafka_consumergroup_current_offset", "The committed offset.", _PARTITION)
+OFFSET: Final = Family(
+    "kafka_consumergroup_current_offset", "The committed offset, or a share group's start offset.", _PARTITION
+)
 OFFSET_SUM: Final = Family("kafka_consumergroup_current_offset_sum", "Sum of the committed offsets.", _TOPIC)
 LAG: Final = Family("kafka_consumergroup_lag", "Retained offsets that the group has not consumed.", _PARTITION)
 LAG_SUM: Final = Family("kafka_consumergroup_lag_sum", "Sum of the partitions' lags.", _TOPIC)
 LAG_SECONDS: Final = Family("ottla_consumergroup_lag_seconds", "Age of the next unconsumed record.", _PARTITION)
+SHARE_STATE_SECONDS: Final = 2.0
+"""How long a scrape waits for share coordinators in total."""
 
 
 async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> None:
     if broker.find_topic(OFFSETS_TOPIC) is None:
         return
+    shares = await _share_progress(broker)
     reader.begin_scrape()
     for group in list(broker.groups.groups()):
         await scrape.pause()
@@ -36,13 +47,40 @@ async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> N
         except KafkaError:  # the group has moved to another coordinator
             continue
         scrape.add(INFO, 1, group.group_id, group.group_type.lower(), group.state_name)
-        scrape.add(MEMBERS, len(getattr(group, "members", ())), group.group_id)
+        scrape.add(MEMBERS, len(group.members), group.group_id)
+        progress = shares.get(group.group_id, {})
+        for (topic, number), one in progress.items():
+            if one.start_offset >= 0:
+                committed.setdefault(topic, {})[number] = one.start_offset
         for topic, offsets in committed.items():
             if offsets and broker.find_topic(topic) is not None:
-                await _collect_lag(scrape, reader, group.group_id, topic, offsets)
+                await _collect_lag(scrape, reader, group.group_id, topic, offsets, progress=progress)
 
 
-async def _collect_lag(scrape: Scrape, reader: LagReader, group_id: str, topic: str, offsets: dict[int, int]) -> None:
+async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, Progress]]:
+    """Describe all share groups concurrently, omitting those whose state is partly unavailable."""
+    found: dict[str, Mapping[TopicPartition, Progress]] = {}
+
+    async def describe(group_id: str) -> None:
+        with suppress(KafkaError, TimeoutError):
+            steps = broker.groups.share(group_id).describe_offsets(group_id)
+            progress = await asyncio.wait_for(run_steps(broker.time_slices, steps), SHARE_STATE_SECONDS)
+            if not any(one.error for one in progress.values()):
+                found[group_id] = progress
+
+    await asyncio.gather(*(describe(group.group_id) for group in broker.groups.list_groups(types=[GroupType.SHARE])))
+    return found
+
+
+async def _collect_lag(
+    scrape: Scrape,
+    reader: LagReader,
+    group_id: str,
+    topic: str,
+    offsets: dict[int, int],
+    *,
+    progress: Mapping[TopicPartition, Progress],
+) -> None:
     lags = []
     for number, offset in offsets.items():
         await scrape.pause()
@@ -50,8 +88,9 @@ async def _collect_lag(scrape: Scrape, reader: LagReader, group_id: str, topic: 
         scrape.add(OFFSET, offset, *labels)
         lag = await reader.read(TopicPartition(topic, number), offset)
         if lag is not None:
-            lags.append(lag.records)
-            scrape.add(LAG, lag.records, *labels)
+            unfinished = progress.get(TopicPartition(topic, number), Progress()).lag
+            lags.append(lag.records if unfinished < 0 else min(lag.records, unfinished))
+            scrape.add(LAG, lags[-1], *labels)
             if lag.seconds is not None:
                 scrape.add(LAG_SECONDS, lag.seconds, *labels)
     scrape.add(OFFSET_SUM, sum(offsets.values()), group_id, topic)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
 from ottla.broker.groups.group import Group, GroupType
+from ottla.broker.groups.share.group import ShareGroup
+from ottla.broker.runtime.share_state import ShareKey, ShareState
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
+from ottla.broker.share.window import FINISHED
 from ottla.errors import ConcurrentTransactions, GroupIdNotFound, TransactionalIdNotFound, UnknownMemberId
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.testing.arguments import unknown
@@ -30,15 +33,14 @@ def get_group(broker: Broker, group_id: str) -> Group:
 
 def members_of(group: Group) -> dict[str, str]:
     """Return the client id of each member id."""
-    members: Mapping[str, Any] = getattr(group, "members", {})
-    return {member_id: member.client_id for member_id, member in members.items()}
+    return {member_id: member.client_id for member_id, member in group.members.items()}
 
 
 def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPartition, int]:
     """Count the records after a group's offsets. Subtracting offsets would count transaction markers as lag."""
     group = get_group(broker, group_id)
-    if group.group_type is GroupType.SHARE:
-        raise ValueError(f"{group_id!r} is a share group, which commits no offsets; wait for its output instead")
+    if isinstance(group, ShareGroup):
+        return _share_lag(broker, group, topic)
     committed = broker.groups.committed_offsets(group_id)
     topics = [
         name
@@ -56,11 +58,22 @@ def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPa
     return lags
 
 
+def _share_lag(broker: Broker, group: ShareGroup, topic: str | None) -> dict[TopicPartition, int]:
+    known = {*group.subscribed_topics(), *map(broker.topic_name, group.partitions.topic_ids)}
+    shards, lags = broker.share_coordinator.shards, {}
+    for name in [name for name in user_topics(broker) if name in known] if topic is None else [topic]:
+        for number, partition in enumerate(get_partitions(broker, name)):
+            key = ShareKey(group.group_id, partition.topic_id, number)
+            state = (shards.partition_count and shards.for_key(key.coordinator_key).find(key)) or ShareState()
+            finished = [range(first, last + 1) for first, last, status, _ in state.runs if status in FINISHED]
+            records = read_partition(partition, max(0, state.start_offset), IsolationLevel.READ_COMMITTED)
+            lags[partition.topic_partition] = sum(all(one.offset not in run for run in finished) for one in records)
+    return lags
+
+
 def describe_group(broker: Broker, group: Group) -> str:
     """Return one line with a group's state, members and lag."""
     line = f"{group.group_id!r}: {group.state_name}, clients {sorted(members_of(group).values())}"
-    if group.group_type is GroupType.SHARE:
-        return line
     return f"{line}, {describe_lag(lag(broker, group.group_id))}"
 
 

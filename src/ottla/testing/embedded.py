@@ -335,7 +335,7 @@ class EmbeddedBroker:
         return self._host.call(lambda broker: topics.read_topic(broker, topic, partition, uncommitted=uncommitted))
 
     def lag(self, group: str, topic: str | None = None) -> dict[TopicPartition, int]:
-        """Count the committed records after a group's committed offsets.
+        """Count the committed records after a group's committed offsets, or those a share group has not finished.
 
         Args:
             group: The group id.
@@ -346,7 +346,6 @@ class EmbeddedBroker:
 
         Raises:
             KafkaError: The group or topic does not exist.
-            ValueError: It is a share group.
         """
         return self._host.call(lambda broker: coordinators.lag(broker, group, topic))
 

@@ -6,7 +6,7 @@ Offsets, listing, deletion and expiry work on any `Group`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
@@ -34,6 +34,11 @@ class MemberClaim(NamedTuple):
     """False for request versions that predate KIP-848."""
 
 
+class GroupMember(Protocol):
+    @property
+    def client_id(self) -> str: ...
+
+
 class Group(Protocol):
     """A group of any type."""
 
@@ -50,6 +55,9 @@ class Group(Protocol):
     @property
     def state_name(self) -> str:
         """The state as ListGroups and DescribeGroups spell it."""
+
+    @property
+    def members(self) -> Mapping[str, GroupMember]: ...
 
     @property
     def is_empty(self) -> bool:

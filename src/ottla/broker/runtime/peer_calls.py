@@ -73,8 +73,8 @@ class PeerCalls(NamedTuple):
                     todo.append(index)
                 else:
                     results[index] = result
-            if todo and todo[-1] in replies:
-                yield from self.sleep(BACKOFF_MS)
-            else:  # a long list is limited by its slowest call, not by its length
+            if not todo or todo[-1] not in replies:  # a long list is limited by its slowest call, not by its length
                 deadline = self.clock.monotonic() + self.timeout_ms / 1000
+            elif self.clock.monotonic() < deadline:
+                yield from self.sleep(BACKOFF_MS)
         return results

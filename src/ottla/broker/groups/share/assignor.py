@@ -49,4 +49,6 @@ def _balance(members: Members, pool: Sequence[TopicIdPartition]) -> dict[str, se
             shares[visited[-1]].add(partition)
         for member_id in visited:
             heappush(loads, (len(shares[member_id]), member_id))
+    if not all(quota <= load <= quota + 1 for load, _ in loads):  # the idle members already had the vacant partitions
+        return _balance({key: member._replace(assigned=frozenset()) for key, member in members.items()}, pool)
     return shares

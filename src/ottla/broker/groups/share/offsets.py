@@ -54,13 +54,19 @@ class ShareOffsets:
             self._shard.log.check_open()
             result = yield from change
             yield from self._shard.log.wait_durable()
-            return result
-        finally:
-            queue.popleft()
-            if queue:  # through a timer, since a long queue would otherwise recurse
-                self._calls.timers.call_at(self._calls.clock.monotonic(), lambda: queue[0].resolve(None))
-            else:
-                del self._queues[group_id]
+        except Exception:  # not `finally`, which also runs when abandoned steps are collected after shutdown
+            self._end_turn(group_id)
+            raise
+        self._end_turn(group_id)
+        return result
+
+    def _end_turn(self, group_id: str) -> None:
+        queue = self._queues[group_id]
+        queue.popleft()
+        if queue:  # through a timer, since a long queue would otherwise recurse
+            self._calls.timers.call_at(self._calls.clock.monotonic(), lambda: queue[0].resolve(None))
+        else:
+            del self._queues[group_id]
 
     def initialize_missing(self, group: ShareGroup) -> None:
         """Start initializing subscribed partitions. After a failure, the next heartbeat tries again."""

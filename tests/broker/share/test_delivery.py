@@ -1,0 +1,238 @@
+"""Delivery on a manual clock. The seeded comparison with Kafka covers acquisition and validation in more depth."""
+
+import asyncio
+
+import pytest
+
+from ottla.acls import ANONYMOUS, Acl, Operation, Resource
+from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
+from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.broker.security.quotas import FETCH
+from ottla.testing.clock import ManualClock
+from tests.support.acls import AUTHORIZER
+from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, SETTINGS, Queue, eventually
+from tests.support.transactions import KIP_890, WireProducer, find_coordinators
+from tests.support.wire import batches_of, on_broker
+
+
+def on_manual_clock(settings=None):
+    return on_broker(SETTINGS | (settings or {}), clock=ManualClock)
+
+
+async def waiting_fetch(worker, **values):
+    purgatory = worker.queue.room.running.broker.shares.purgatory
+    before, task = len(purgatory), asyncio.create_task(worker.fetch(max_wait_ms=600_000, **values))
+
+    async def is_waiting():
+        await worker.queue.progress()
+        return len(purgatory) > before
+
+    await eventually(is_waiting)
+    return task
+
+
+@on_manual_clock()
+async def test_only_released_records_return_and_only_the_owner_acknowledges(room):
+    queue = await Queue.create(room)
+    await queue.add(4, 2)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    assert (await a.fetch(3), await b.fetch(1, strict=True)) == ([(0, 3, 1)], [(4, 4, 1)])
+
+    assert await a.ack((0, 4, ACCEPT)) == "INVALID_RECORD_STATE"
+    assert await a.ack((0, 2**63 - 1, ACCEPT)) == "INVALID_REQUEST"
+    assert await a.ack((0, 3, ACCEPT, RELEASE, REJECT, GAP)) is None
+    assert await queue.progress() == {0: (1, 3)}
+    assert await b.fetch() == [(1, 1, 2), (5, 5, 1)]
+
+
+@on_manual_clock()
+async def test_locks_expire_unless_they_are_renewed(room):
+    queue = await Queue.create(room)
+    await queue.add(2)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    await a.fetch()
+    room.running.advance(20)
+    assert await a.ack((1, 1, RENEW)) is None
+    fetch = await waiting_fetch(b)
+    room.running.advance(10.01)
+
+    assert await fetch == [(0, 0, 2)]
+    assert await a.ack((0, 0, ACCEPT)) == "INVALID_RECORD_STATE"
+    await queue.configure({"share.renew.acknowledge.enable": "false"})
+    assert await a.ack((1, 1, RENEW)) == "INVALID_RECORD_STATE"
+    room.running.advance(20)
+    assert await b.fetch() == [(1, 1, 2)]
+
+
+@on_manual_clock()
+async def test_a_record_that_crashes_its_workers_reaches_the_limit_alone(room):
+    queue = await Queue.create(room)
+    await queue.add(16)
+    worker, accepted, attempts = await queue.worker(), set(), []
+    while acquired := await worker.fetch():
+        offsets = {offset for first, last, _ in acquired for offset in range(first, last + 1)}
+        if 5 in offsets:
+            attempts.append(len(offsets))
+        else:
+            accepted |= offsets
+        await worker.ack(*((first, last, RELEASE if 5 in offsets else ACCEPT) for first, last, _ in acquired))
+
+    assert (attempts, accepted) == ([16, 16, 16, 8, 1], set(range(16)) - {5})
+    assert await queue.progress() == {0: (16, 0)}
+
+
+@on_manual_clock({"group.share.max.share.sessions": "2"})
+async def test_a_lost_connection_frees_its_records_its_session_and_all_memory(room):
+    queue = await Queue.create(room)
+    await queue.add(1)
+    a, b, c = [await queue.worker(name) for name in "abc"]
+    await a.fetch()
+    abandoned, fetch = await waiting_fetch(a), await waiting_fetch(b)
+    assert await c.fetch() == "SHARE_SESSION_LIMIT_REACHED"
+    abandoned.cancel()
+    await a.peer.close()
+
+    assert (await fetch, await c.fetch()) == ([(0, 0, 2)], [])
+    assert (await c.close(), await b.close((0, 0, ACCEPT))) == (None, None)
+    shares = room.running.broker.shares
+    assert not (shares._groups or shares._by_connection or shares._by_partition or len(shares.purgatory))
+
+
+@on_manual_clock()
+async def test_an_unfinished_record_limits_the_window(room):
+    queue = await Queue.create(room, {"share.partition.max.record.locks": 100})
+    await queue.add(50, 50, 50)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    assert await a.fetch() == [(0, 99, 1)]
+    assert await a.fetch(acknowledgements=[(1, 99, ACCEPT)]) == []
+    fetch = await waiting_fetch(b)
+    await a.ack((0, 0, ACCEPT))
+    assert await fetch == [(100, 149, 1)]
+
+
+@on_manual_clock()
+async def test_partitions_take_turns_and_share_the_limits(room):
+    queue = await Queue.create(room, partitions=3)
+    worker = await queue.worker()
+    fetch = await waiting_fetch(worker, partitions=range(3), min_bytes=200)
+    for number in range(3):
+        await queue.add(1, partition=number)
+    assert await fetch == [(0, 0, 1)] * 3
+
+    served = []
+    for number in range(3):
+        await queue.add(1, 1, 1, partition=number)
+    for limit in ({"max_records": 1}, {"max_bytes": 1}, {"max_bytes": 100}):
+        assert await worker.fetch(partitions=(), **limit) == [(1, 1, 1)]
+        served += [row.partition_index for row in worker.rows]
+    assert sorted(served) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("policy", "start"), [("earliest", 0), ("latest", 2), ("by_duration:PT1H", 1), ("by_duration:PT1S", 2)]
+)
+@on_manual_clock()
+async def test_the_start_offset_is_stored_at_the_first_fetch(room, policy, start):
+    queue = await Queue.create(room, {"share.auto.offset.reset": policy}, start=None)
+    for minutes in (90, 30):
+        await room.append("q", b"old", timestamps=[room.wall_ms() - minutes * 60_000])
+    worker = await queue.worker()
+    assert await worker.fetch() == "UNKNOWN_TOPIC_OR_PARTITION"
+    await queue.join("a")
+    await worker.fetch()
+    assert await queue.progress() == {0: (start, 2 - start)}
+
+
+@on_manual_clock()
+async def test_read_committed_waits_for_transactions_and_skips_aborted_ones(room):
+    queue = await Queue.create(room, {"share.isolation.level": "read_committed"}, name="t")
+    await find_coordinators(room)
+    producer, worker = await WireProducer(room, KIP_890).init(), await queue.worker()
+    for commit, expected in ((False, (2, 2, 1)), (True, (3, 3, 1))):
+        await producer.write(b"x")
+        await producer.write(b"y")
+        fetch = await waiting_fetch(worker, max_records=1)
+        await producer.end(commit)
+        assert await fetch == [expected]
+    await worker.ack((2, 3, GAP, ACCEPT))
+    assert await queue.progress() == {0: (4, 2)}
+
+
+@on_manual_clock()
+async def test_deleted_records_and_topics(room):
+    queue = await Queue.create(room)
+    await queue.add(2, 4)
+    worker = await queue.worker()
+    await worker.fetch(1)
+    await room.delete_records("q", 3)
+    assert await worker.fetch() == [(3, 5, 1)]
+    assert await worker.ack((0, 1, RELEASE)) is None
+
+    fetch = await waiting_fetch(worker)
+    await queue.call("DELETE_TOPICS", topics=[{"name": "q"}], timeout_ms=5000)
+    assert (await fetch, await worker.fetch()) == ("UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_ID")
+    assert not room.running.broker.share_coordinator.shards.get(0)._entries
+    assert not room.running.broker.groups.find("q").partitions.topic_ids
+
+
+@on_manual_clock()
+async def test_a_session_cannot_collect_unknown_partitions(room):
+    worker = await (await Queue.create(room)).worker()
+    assert await worker.fetch(partitions=range(1, 1100)) == "UNKNOWN_TOPIC_OR_PARTITION"
+    assert await worker.fetch() == "SHARE_SESSION_NOT_FOUND"
+
+
+@on_manual_clock(AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"})
+async def test_a_revoked_permission_applies_to_a_waiting_fetch(room):
+    queue = await Queue.create(room)
+    worker = await queue.worker()
+    fetch = await waiting_fetch(worker)
+    run_to_completion(
+        room.running.broker.administration.create_acls([Acl(ANONYMOUS, Operation.WRITE, Resource.TOPIC, "q")])
+    )
+    await queue.add(1)
+    assert await fetch == await worker.ack((0, 0, ACCEPT)) == "TOPIC_AUTHORIZATION_FAILED"
+
+
+@on_manual_clock()
+async def test_delivered_bytes_count_against_the_fetch_quota(room):
+    queue = await Queue.create(room)
+    await room.append("q", bytes(50_000))
+    run_to_completion(
+        room.running.broker.administration.alter_client_quotas([QuotaAlteration({"user": None}, [(FETCH, 1000)])])
+    )
+    topics = [{"topic_id": queue.topic_id, "partitions": [{}]}]
+    response = await queue.call("SHARE_FETCH", member_id="a", max_records=1, topics=topics)
+    assert response.responses[0].partitions[0].acquired_records
+    assert response.throttle_time_ms > 30_000
+
+
+@pytest.mark.parametrize("copies", [True, False])
+@on_manual_clock({"errors.deadletterqueue.auto.create.topics.enable": "true"})
+async def test_dead_letters(room, copies):
+    settings = {"errors.deadletterqueue.topic.name": "dlq.q", "errors.deadletterqueue.copy.record.enable": copies}
+    queue = await Queue.create(room, settings | {"share.delivery.count.limit": 2})
+    await room.append("q", b"rejected", b"gap", b"exhausted")
+    worker = await queue.worker()
+    await worker.fetch()
+    await worker.fetch(acknowledgements=[(0, 2, REJECT, GAP, RELEASE)])
+    await worker.close()
+    await queue.finished()
+
+    letters = [record for batch in batches_of(await room.fetch("dlq.q", 0)) for record in batch.records()]
+    assert [record.value for record in letters] == ([b"rejected", b"exhausted"] if copies else [None, None])
+    assert [dict(record.headers)["__dlq.errors.delivery.count"] for record in letters] == [b"1", b"2"]
+
+
+@pytest.mark.parametrize(("name", "is_enabled"), [("dlq.q", "false"), ("payments", "true")])
+@on_manual_clock()
+async def test_dead_letters_go_only_to_topics_that_allow_them(room, caplog, name, is_enabled):
+    await room.create(name, configs={"errors.deadletterqueue.group.enable": is_enabled})
+    queue = await Queue.create(room, {"errors.deadletterqueue.topic.name": name})
+    await queue.add(1)
+    worker = await queue.worker()
+    await worker.fetch()
+    await worker.ack((0, 0, REJECT))
+    await queue.finished()
+    assert await room.read_all(name) == []
+    assert "without dead letters" in caplog.text

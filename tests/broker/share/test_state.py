@@ -1,0 +1,140 @@
+"""Stored share state: merging, fencing, lost calls, pruning, and what Kafka wrote."""
+
+import asyncio
+import os
+import tarfile
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
+from ottla.broker.runtime.share_state import ARCHIVING, Run, merge_runs
+from ottla.client.sync import Admin
+from ottla.testing import EmbeddedBroker
+from ottla.testing.clock import ManualClock
+from tests.broker.groups.test_kafka_directories import DIRECTORIES, expectation
+from tests.broker.share.test_delivery import on_manual_clock
+from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name
+from tests.support.wire import open_room
+
+RUNS = st.builds(Run, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))
+
+
+def by_offset(runs):
+    return [(offset, (count, state)) for first, last, state, count in runs for offset in range(first, last + 1)]
+
+
+@given(st.lists(RUNS), st.lists(RUNS), st.integers(0, 10))
+def test_merging_keeps_the_latest_state_of_each_offset_in_any_order(old, new, start):
+    merged = merge_runs(merge_runs((), old, 0), new, start)
+    assert by_offset(merged) == [item for item in dict(sorted(by_offset(old + new))).items() if item[0] >= start]
+    assert merged == merge_runs((), new + old + new, start)
+
+
+async def working(room):
+    queue = await Queue.create(room)
+    await queue.add(6)
+    worker = await queue.worker()
+    await worker.fetch()
+    return queue, worker
+
+
+@pytest.mark.parametrize("is_delivered", [True, False])
+@on_manual_clock()
+async def test_an_unconfirmed_write_fails_the_acknowledgement_and_is_repeated(room, monkeypatch, is_delivered):
+    queue, worker = await working(room)
+    peers, lost = room.running.broker.peers, asyncio.Queue()
+    with monkeypatch.context() as patch:
+        patch.setattr(peers, "share_state", lambda call, reply: lost.put_nowait(call))
+        acknowledging = asyncio.create_task(worker.ack((0, 2, ACCEPT, RELEASE, ACCEPT)))
+        call = await lost.get()
+    if is_delivered:
+        peers.share_state(call, lambda _: None)
+    room.running.advance(5)
+    assert await acknowledging == "COORDINATOR_NOT_AVAILABLE"
+    assert await worker.fetch() == [(1, 1, 2)]
+    assert await worker.ack((1, 1, ACCEPT)) is None
+
+    peers.share_state(call, lambda _: None)
+    assert await queue.progress() == {0: (3, 3)}
+
+
+@on_manual_clock()
+async def test_a_late_duplicate_of_the_initialization_changes_nothing(room):
+    queue, worker = await working(room)
+    await worker.ack((0, 3, ACCEPT))
+    assert not (await queue.state("INITIALIZE_SHARE_GROUP_STATE", state_epoch=1, start_offset=0)).error_code
+    assert await queue.progress() == {0: (4, 2)}
+
+
+@pytest.mark.parametrize("is_stale_first", [True, False])
+@on_manual_clock()
+async def test_a_reset_applies_although_a_former_member_keeps_its_session(room, is_stale_first):
+    queue, stale = await working(room)
+    await stale.ack((0, 3, ACCEPT))
+    await queue.heartbeat("a")
+    assert error_name((await queue.reset({0: 1})).error_code) == await queue.delete() == "NON_EMPTY_GROUP"
+    await queue.heartbeat("a", -1)
+    await queue.reset({0: 1})
+
+    worker = await queue.worker("b")
+    assert await (stale.ack((4, 5, ACCEPT)) if is_stale_first else worker.fetch()) == "NOT_LEADER_OR_FOLLOWER"
+    assert await worker.fetch() == [(1, 5, 1)]
+
+
+@on_manual_clock()
+async def test_interrupted_dead_letters_are_written_after_loading(room):
+    await room.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
+    queue = await Queue.create(room, {"errors.deadletterqueue.topic.name": "dlq.q"})
+    await queue.add(700)
+    await queue.state("WRITE_SHARE_GROUP_STATE", [(0, 699, ARCHIVING, 1)], state_epoch=1)
+    assert await (await queue.worker()).fetch() == []
+    await queue.finished()
+    assert await room.bounds("dlq.q") == (0, 700)
+
+
+def test_state_survives_pruning_and_a_restart_with_a_cold_log(tmp_path):
+    settings = SETTINGS | {"log.dirs": str(tmp_path), "share.coordinator.snapshot.update.records.per.snapshot": "2"}
+
+    async def run():
+        async with open_room(settings, clock=ManualClock()) as room:
+            queue = await Queue.create(room)
+            await room.append("q", *[bytes(50_000)] * 6)
+            worker = await queue.worker()
+            await worker.fetch(5, strict=True)
+            for offset, kind in enumerate((ACCEPT, RELEASE, ACCEPT, ACCEPT, RELEASE)):
+                await worker.ack((offset, offset, kind))
+            room.running.advance(300)
+            assert await room.bounds(SHARE_GROUP_STATE_TOPIC) == (6, 7)
+        async with open_room(settings) as queue.room:
+            await queue.room.bounds("q")
+            if hasattr(os, "posix_fadvise"):
+                with next(tmp_path.glob("q-0/*.log")).open() as segment:
+                    os.posix_fadvise(segment.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            assert await (await queue.worker()).fetch(max_wait_ms=5000) == [(1, 1, 2), (4, 4, 2), (5, 5, 1)]
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("case", ["groups", "older"])
+def test_groups_that_kafka_stored_are_described_as_kafka_did(case, tmp_path):
+    with tarfile.open(DIRECTORIES / f"{case}.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="fully_trusted")
+    groups = {name: group for name, group in expectation(case)["groups"].items() if group["type"] == "Share"}
+    assert groups
+    with (
+        EmbeddedBroker({"log.dirs": str(next(tmp_path.glob("kafka-logs*")))}) as broker,
+        Admin(broker.address) as admin,
+    ):
+        for name, found in admin.call(lambda it: it.groups.describe(groups)).items():
+            expected = groups[name]["describe"]
+            assert (found.state, found.group_epoch) == (expected["state"], expected["group_epoch"])
+            assert [list(map(str, m.assignment)) for m in found.members] == [
+                m["assignment"] for m in expected["members"]
+            ]
+            offsets = admin.call(lambda it, name=name: it.share_groups.offsets(name))
+            assert {str(key): value for key, value in offsets.items()} == {
+                key: (value["start_offset"], value.get("lag")) if value else (None, None)
+                for key, value in groups[name]["share_offsets"].items()
+            }

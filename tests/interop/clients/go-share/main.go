@@ -1,0 +1,51 @@
+// franz-share ADDRESS NAME COUNT: first acknowledges each record as its value says, then accepts it.
+//
+// A module of its own, because share groups need a later franz-go than the other tests cover.
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func main() {
+	ctx := context.Background()
+	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]), kgo.ShareGroup(os.Args[2]),
+		kgo.FetchMaxWait(200*time.Millisecond),
+		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { check(results.Error()) }))
+	check(err)
+	defer client.Close()
+	for left, _ := strconv.Atoi(os.Args[3]); left > 0; {
+		fetches := client.PollFetches(ctx)
+		check(fetches.Err())
+		for _, record := range fetches.Records() {
+			status := kgo.AckAccept
+			switch value := string(record.Value); {
+			case value == "RELEASE" && record.DeliveryCount() == 1:
+				record.Ack(kgo.AckRelease)
+				continue
+			case value == "RENEW":
+				record.Ack(kgo.AckRenew)
+				check(client.FlushAcks(ctx))
+			case value == "REJECT":
+				status = kgo.AckReject
+			}
+			record.Ack(status)
+			fmt.Println("finished", string(record.Value), record.DeliveryCount())
+			left--
+		}
+		check(client.FlushAcks(ctx))
+	}
+}
