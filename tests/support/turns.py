@@ -6,7 +6,7 @@ from collections.abc import Generator
 from typing import TypeVar
 
 from ottla.broker.runtime.time_slices import SLICE_SECONDS
-from ottla.testing.clock import ManualClock
+from ottla.testing.clock import START_WALL_MS, ManualClock
 
 T = TypeVar("T")
 
@@ -15,7 +15,7 @@ class BusyClock(ManualClock):
     """Each look at the time takes a part of a turn: after `looks_a_turn` of them the turn is over."""
 
     def __init__(self, looks_a_turn: int = 4) -> None:
-        super().__init__()
+        super().__init__(START_WALL_MS)
         self._look_seconds = SLICE_SECONDS / looks_a_turn
 
     def monotonic(self) -> float:

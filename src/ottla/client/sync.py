@@ -31,6 +31,7 @@ from ottla.acls import Acl, AclFilter
 from ottla.client.admin import admin as async_admin
 from ottla.client.admin.admin import BROKER_DEFAULT, ClusterDescription, CreatedTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigValue
+from ottla.client.arguments import Partitions, Topics
 from ottla.client.cluster import ClusterSettings
 from ottla.client.consumer import consumer as async_consumer
 from ottla.client.consumer.fetcher import FetchSettings
@@ -343,7 +344,7 @@ class Consumer(_Client):
             )
         )
 
-    def subscribe(self, *topics: str, pattern: str | None = None, listener: RebalanceListener | None = None) -> None:
+    def subscribe(self, *topics: Topics, pattern: str | None = None, listener: RebalanceListener | None = None) -> None:
         """Join the group. See `ottla.client.Consumer.subscribe`.
 
         Plain methods of `listener` run on the polling thread and may call this consumer. `async def` methods run on
@@ -366,11 +367,11 @@ class Consumer(_Client):
         """Blocking form of `ottla.client.Consumer.seek_to_committed`."""
         self._loop.run(self._consumer.seek_to_committed())
 
-    def pause(self, *partitions: TopicPartition) -> None:
+    def pause(self, *partitions: Partitions) -> None:
         """Blocking form of `ottla.client.Consumer.pause`."""
         self._on_loop(self._consumer.pause, *partitions)
 
-    def resume(self, *partitions: TopicPartition) -> None:
+    def resume(self, *partitions: Partitions) -> None:
         """Blocking form of `ottla.client.Consumer.resume`."""
         self._on_loop(self._consumer.resume, *partitions)
 
@@ -378,7 +379,7 @@ class Consumer(_Client):
         """Blocking form of `ottla.client.Consumer.commit`."""
         self._loop.run(self._consumer.commit(offsets))
 
-    def committed(self, *partitions: TopicPartition) -> Mapping[TopicPartition, OffsetAndMetadata]:
+    def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Blocking form of `ottla.client.Consumer.committed`."""
         return self._loop.run(self._consumer.committed(*partitions))
 
@@ -386,7 +387,7 @@ class Consumer(_Client):
         """Blocking form of `ottla.client.Consumer.assign`."""
         self._loop.run(self._consumer.assign(list(partitions)))
 
-    def assign_topics(self, *topics: str) -> None:
+    def assign_topics(self, *topics: Topics) -> None:
         """Blocking form of `ottla.client.Consumer.assign_topics`."""
         self._loop.run(self._consumer.assign_topics(*topics))
 
@@ -394,15 +395,15 @@ class Consumer(_Client):
         """Blocking form of `ottla.client.Consumer.seek`."""
         self._on_loop(self._consumer.seek, partition, offset)
 
-    def seek_to_beginning(self, *partitions: TopicPartition) -> None:
+    def seek_to_beginning(self, *partitions: Partitions) -> None:
         """Blocking form of `ottla.client.Consumer.seek_to_beginning`."""
         self._on_loop(self._consumer.seek_to_beginning, *partitions)
 
-    def seek_to_end(self, *partitions: TopicPartition) -> None:
+    def seek_to_end(self, *partitions: Partitions) -> None:
         """Blocking form of `ottla.client.Consumer.seek_to_end`."""
         self._on_loop(self._consumer.seek_to_end, *partitions)
 
-    def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
+    def seek_to_time(self, timestamp_ms: int, *partitions: Partitions) -> None:
         """Blocking form of `ottla.client.Consumer.seek_to_time`."""
         self._on_loop(self._consumer.seek_to_time, timestamp_ms, *partitions)
 
@@ -541,7 +542,7 @@ class ShareConsumer(_Client):
         self._is_closing = False
         self._consumer = self._loop.run(_opened(async_share.ShareConsumer, bootstrap, group=group, cluster=cluster))
 
-    def subscribe(self, *topics: str) -> None:
+    def subscribe(self, *topics: Topics) -> None:
         """Blocking form of `ottla.client.ShareConsumer.subscribe`."""
         self._loop.run(self._consumer.subscribe(*topics))
 

@@ -32,7 +32,7 @@ def unknown(kind: str, name: object, known: Iterable[str]) -> str:
     return f"unknown {kind} {name!r}" + (f"; did you mean {match!r}?" if match else "")
 
 
-def check_seconds(name: str, seconds: float, maximum: int = MAX_SECONDS) -> None:
+def check_seconds(name: str, seconds: object, maximum: int = MAX_SECONDS) -> None:
     """Raise `ValueError` for a duration that is negative, too long or not a number."""
     if not isinstance(seconds, int | float) or not 0 <= seconds <= maximum:
         raise ValueError(f"{name} is {seconds!r}; expected 0 to {maximum} seconds")

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -130,6 +131,8 @@ class Groups:
         Raises:
             UnsupportedVersion: A broker does not support a given filter.
         """
+        reject_string("states", states)
+        reject_string("types", types)
         request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
         responses = await call_all_brokers(self._cluster, ApiKey.LIST_GROUPS, request, ListGroupsResponse)
         found: dict[str, GroupListing] = {}
@@ -147,6 +150,7 @@ class Groups:
         Returns:
             Each group's description or error, such as `GroupIdNotFound`.
         """
+        reject_string("group_ids", group_ids)
         return {group_id: await self._describe(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
@@ -210,6 +214,7 @@ class Groups:
         Returns:
             Each group's error, or None.
         """
+        reject_string("group_ids", group_ids)
         return {group_id: await self._delete(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _delete(self, group_id: str) -> KafkaError | None:

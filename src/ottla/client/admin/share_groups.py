@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -104,6 +105,7 @@ class ShareGroups:
         Raises:
             KafkaError: The group has members (`NonEmptyGroup`) or does not exist (`GroupIdNotFound`).
         """
+        reject_string("topics", topics)
         rows = [delete.DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in dict.fromkeys(topics)]
         request = delete.DeleteShareGroupOffsetsRequest(group_id=group_id, topics=rows)
         link = CoordinatorLink(self._cluster, group_id)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ottla.client.admin.controller import ask_controller
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.protocol.apis import ApiKey
@@ -64,6 +65,7 @@ class Tokens:
             DelegationTokenAuthDisabled: The broker has no `delegation.token.secret.key`.
             DelegationTokenAuthorizationFailed: The caller may not create tokens for `owner`.
         """
+        reject_string("renewers", renewers)
         request = CreateDelegationTokenRequest(
             renewers=[CreatableRenewers(principal_type="User", principal_name=name) for name in renewers],
             max_lifetime_ms=max_lifetime_ms,

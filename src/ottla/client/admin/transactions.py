@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers, named_error, only
 from ottla.client.admin.replicas import Replicas
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
@@ -79,6 +80,7 @@ class Transactions:
             InvalidRequest: A state name is unknown.
             UnsupportedVersion: A broker does not support a given filter.
         """
+        reject_string("states", states)
         request = ListTransactionsRequest(
             state_filters=list(states),
             producer_id_filters=list(producer_ids),

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import ask_controller, named_error
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.errors import KafkaError, error_for_code
@@ -156,6 +157,7 @@ class Users:
         Returns:
             Each user's credentials or error.
         """
+        reject_string("users", users)
         names = None if users is None else [UserName(name=name) for name in users]
         response = await self._cluster.call(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,

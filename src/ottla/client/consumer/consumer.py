@@ -16,6 +16,7 @@ from dataclasses import replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from ottla.client.arguments import Partitions, Topics, flatten_partitions, flatten_topics
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
@@ -180,18 +181,19 @@ class Consumer:
         self._buffer.wake()
         return new
 
-    async def assign_topics(self, *topics: str) -> None:
+    async def assign_topics(self, *topics: Topics) -> None:
         """Assign all current partitions of some topics.
 
         Args:
-            *topics: The topic names.
+            *topics: Topic names, or lists of them.
 
         Raises:
             UnknownTopicOrPartition: A topic does not exist.
             ValueError: The consumer is subscribed.
         """
-        await self._cluster.load_topics(topics)
-        await self.assign([partition for topic in topics for partition in await self.partitions_of(topic)])
+        names = flatten_topics(topics)
+        await self._cluster.load_topics(names)
+        await self.assign([partition for topic in names for partition in await self.partitions_of(topic)])
 
     async def partitions_of(self, topic: str) -> list[TopicPartition]:
         """Look up a topic's partitions.
@@ -216,12 +218,12 @@ class Consumer:
     # ---- the group
 
     async def subscribe(
-        self, *topics: str, pattern: str | None = None, listener: RebalanceListener | None = None
+        self, *topics: Topics, pattern: str | None = None, listener: RebalanceListener | None = None
     ) -> None:
         """Join the group and read from its committed offsets, replacing any earlier subscription.
 
         Args:
-            *topics: The topic names.
+            *topics: Topic names, or lists of them.
             pattern: An RE2 pattern of topic names. Requires `group_protocol="consumer"`.
             listener: Notified of assignment changes.
 
@@ -229,7 +231,7 @@ class Consumer:
             ValueError: There is no group, neither topic nor pattern, or the protocol does not support patterns.
         """
         self._check_open()
-        await self._require_group().subscribe(topics, pattern, listener or RebalanceListener())
+        await self._require_group().subscribe(flatten_topics(topics), pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Auto-commit if enabled and leave the group. Pending polls raise `NotAssigned`."""
@@ -278,11 +280,11 @@ class Consumer:
             group.start_at(state, committed.get(partition))
         self._fetcher.kick_soon()
 
-    async def committed(self, *partitions: TopicPartition) -> Mapping[TopicPartition, OffsetAndMetadata]:
+    async def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Fetch the group's committed offsets, waiting for pending transactional commits.
 
         Args:
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Returns:
             The offset of each partition that has one.
@@ -291,7 +293,8 @@ class Consumer:
             KafkaError: The lookup failed.
             ValueError: The consumer has no group.
         """
-        return await self._require_group().committed(partitions)
+        wanted = flatten_partitions(partitions)
+        return await self._require_group().committed(wanted) if wanted or not partitions else {}
 
     def _require_group(self) -> GroupConsumer:
         if self._group is None:
@@ -334,41 +337,41 @@ class Consumer:
         state.seek(target.offset, target.leader_epoch)
         self._fetcher.kick_soon()
 
-    def seek_to_beginning(self, *partitions: TopicPartition) -> None:
+    def seek_to_beginning(self, *partitions: Partitions) -> None:
         """Seek to the first record.
 
         Args:
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
             NotAssigned: A partition is not assigned.
         """
         self._seek_to_time(partitions, EARLIEST_TIMESTAMP)
 
-    def seek_to_end(self, *partitions: TopicPartition) -> None:
+    def seek_to_end(self, *partitions: Partitions) -> None:
         """Seek past the last record.
 
         Args:
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
             NotAssigned: A partition is not assigned.
         """
         self._seek_to_time(partitions, LATEST_TIMESTAMP)
 
-    def seek_to_time(self, timestamp_ms: int, *partitions: TopicPartition) -> None:
+    def seek_to_time(self, timestamp_ms: int, *partitions: Partitions) -> None:
         """Seek to the first record at or after a time, or to the end if there is none.
 
         Args:
             timestamp_ms: Milliseconds since the Unix epoch.
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
             NotAssigned: A partition is not assigned.
         """
         self._seek_to_time(partitions, timestamp_ms)
 
-    def _seek_to_time(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> None:
+    def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
         self._cluster.check_loop()
         for state in self._subscription.chosen(partitions):
             self._collector.forget(state)
@@ -470,11 +473,11 @@ class Consumer:
 
     # ---- pausing and lag
 
-    def pause(self, *partitions: TopicPartition) -> None:
+    def pause(self, *partitions: Partitions) -> None:
         """Stop returning records of some partitions until `resume`. Prefetched records are kept.
 
         Args:
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
             NotAssigned: A partition is not assigned.
@@ -484,11 +487,11 @@ class Consumer:
             self._collector.park(state)
         self._fetcher.on_drained()
 
-    def resume(self, *partitions: TopicPartition) -> None:
+    def resume(self, *partitions: Partitions) -> None:
         """Resume paused partitions.
 
         Args:
-            *partitions: The partitions; all if none is given.
+            *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
             NotAssigned: A partition is not assigned.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.errors import NotAssigned
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, TopicPartition
 
@@ -135,10 +136,10 @@ class Subscription:
         except KeyError:
             raise NotAssigned(f"{partition} is not assigned to this consumer") from None
 
-    def chosen(self, partitions: Iterable[TopicPartition]) -> list[PartitionState]:
-        """Return the states of these partitions, of all when none is named. Raises `NotAssigned`."""
-        named = list(partitions)
-        return [self.state(partition) for partition in named] if named else list(self._states.values())
+    def chosen(self, partitions: Sequence[Partitions]) -> list[PartitionState]:
+        """Return the states of these partitions, or of all without an argument. Raises `NotAssigned`."""
+        named = flatten_partitions(partitions)
+        return [self.state(partition) for partition in named] if partitions else list(self._states.values())
 
     def without_position(self) -> list[PartitionState]:
         return [state for state in self._states.values() if state.reset_timestamp_ms is not None]

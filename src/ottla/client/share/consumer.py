@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, Self
 
+from ottla.client.arguments import Topics, flatten_topics
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.serializers import Deserializer
@@ -101,22 +102,21 @@ class ShareConsumer:
             raise ClientClosed
         self._cluster.check_loop()
 
-    async def subscribe(self, *topics: str) -> None:
+    async def subscribe(self, *topics: Topics) -> None:
         """Join the group, replacing any earlier subscription. Records that are held stay locked.
 
         Args:
-            *topics: The topic names. The topics need not exist yet.
+            *topics: Topic names, or lists of them. The topics need not exist yet.
 
         Raises:
             ValueError: No topic is given.
             TypeError: A name is not a string.
         """
         self._check_open()
-        if not topics:
+        names = flatten_topics(topics)
+        if not names:
             raise ValueError("subscribe needs at least one topic")
-        if not all(isinstance(topic, str) for topic in topics):
-            raise TypeError('topic names are separate arguments: subscribe("a", "b")')
-        self._member.subscribe(topics)
+        self._member.subscribe(names)
 
     async def next_batch(
         self, timeout_ms: int | None = None, *, max_records: int = DEFAULT_MAX_RECORDS

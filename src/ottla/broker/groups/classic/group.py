@@ -61,7 +61,7 @@ class ClassicEvent(StrEnum):
 
     REBALANCE = "a member joins, changes or goes"
     JOINED = "all members have joined"
-    DESERTED = "nobody is left"
+    DESERTED = "no members remain"
     ASSIGNED = "the leader has assigned"
     DELETED = "the group is deleted"
 
