@@ -173,6 +173,7 @@ def test_every_command_that_answers_can_do_it_in_json() -> None:
 
 WITHOUT_JSON: Final = (
     "run",
+    "console",
     "completion",
 )
 
@@ -195,6 +196,8 @@ def test_the_examples_of_all_commands_work(
     monkeypatch.setenv("OTTLA_BOOTSTRAP", reader.address)
     for path, context in leaf_commands():
         if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
+            continue
+        if path == "console":  # keeps running; see tests/console/test_commands.py
             continue
         for line in example_lines(context):
             assert run_example(reader, line, monkeypatch) == 0, f"{path}: {line}\n{capsys.readouterr().err}"

@@ -38,6 +38,7 @@ class HttpPort:
             "ping": lambda: asyncio.sleep(0),
             "readiness": self._readiness,
             "metrics": self._metrics,
+            "clients": self._clients,
             "certificate": self._certificate,
         }
         self._supervisor = asyncio.create_task(supervise(self._socket, calls))
@@ -106,6 +107,14 @@ class HttpPort:
     async def _metrics(self) -> bytes:
         assert self._server.metrics is not None
         return await self._server.metrics.render()
+
+    async def _clients(self) -> list[dict[str, object]]:
+        """Return dicts: unpickling the broker's own types would import it into the HTTP process."""
+        assert self._server.metrics is not None
+        return [
+            client._asdict() | {"failures": [failure._asdict() for failure in client.failures]}
+            for client in self._server.metrics.clients.snapshot()
+        ]
 
     async def _certificate(self) -> bytes:
         from cryptography.hazmat.primitives.serialization import Encoding

@@ -57,6 +57,7 @@ class ConnectionSettings:
         ssl: The TLS context, or None for plaintext.
         authenticate: Awaited on each new connection, after version negotiation and before any other request, and
             again before a SASL session expires. See `ottla.client.security`.
+        resolve: Maps a broker's host and port to those to connect to, as for a tunnel. TLS verifies the original host.
     """
 
     client_id: str = "ottla"
@@ -64,6 +65,7 @@ class ConnectionSettings:
     connect_timeout_ms: int = 10_000
     ssl: SSLContext | None = None
     authenticate: Callable[[Connection], Awaitable[None]] | None = None
+    resolve: Callable[[str, int], Awaitable[tuple[str, int]]] | None = None
 
 
 class Connection(asyncio.BufferedProtocol):
@@ -382,10 +384,10 @@ async def open_connection(host: str, port: int, settings: ConnectionSettings) ->
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(settings.connect_timeout_ms / 1000):
+            target = (host, port) if settings.resolve is None else await settings.resolve(host, port)
             _, connection = await loop.create_connection(
                 lambda: Connection(address, settings),
-                host,
-                port,
+                *target,
                 ssl=settings.ssl,
                 server_hostname=host if settings.ssl is not None else None,
             )

@@ -6,11 +6,12 @@ import math
 import os
 import re
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
+
+from ottla import times
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
@@ -20,7 +21,7 @@ DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 CLIENT_ID: Final = "ottla-cli"
 MAX_PARTITIONS: Final = 2**31 - 1
 MAX_REPLICAS: Final = 2**15 - 1
-MAX_TIMESTAMP_MS: Final = 2**63 - 1
+MAX_TIMESTAMP_MS: Final = times.MAX_TIMESTAMP_MS
 """Limits of the protocol's integer fields."""
 
 MAX_SECONDS: Final = 10_000_000
@@ -34,9 +35,6 @@ BINARY: Final = "binary"
 """The --encoding that leaves input untouched."""
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-_UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_AGO: Final = re.compile(r"-(\d+)(ms|s|m|h|d|w)")
 
 
 class Amount(click.FloatRange):
@@ -321,33 +319,11 @@ def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:
 
 
 def parse_time(text: str, now_ms: int) -> int:
-    """Parse a time into milliseconds since the epoch.
-
-    Accepts ISO 8601 (UTC by default), epoch milliseconds, or a relative time such as -90s, -2h or -1d. Raises
-    `click.BadParameter`.
-    """
-    ago = _AGO.fullmatch(text)
-    if ago is not None:
-        return max(now_ms - int(ago[1]) * _UNITS_MS[ago[2]], 0)
-    if text.isdecimal():
-        if int(text) > MAX_TIMESTAMP_MS:
-            raise click.BadParameter(f"{text!r} exceeds the maximum timestamp, {MAX_TIMESTAMP_MS}")
-        return int(text)
+    """Like `ottla.times.parse_time`, but raises `click.BadParameter`."""
     try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise click.BadParameter(
-            f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
-        ) from None
-    if moment.tzinfo is None:
-        moment = moment.replace(tzinfo=UTC)
-    return max(round(moment.timestamp() * 1000), 0)  # negative timestamps have special meanings in ListOffsets
+        return times.parse_time(text, now_ms)
+    except times.InvalidTime as error:
+        raise click.BadParameter(str(error)) from None
 
 
-def format_time(timestamp_ms: int) -> str:
-    """Format a timestamp as ISO 8601 in UTC, or as a number if it is outside the calendar's range."""
-    try:
-        moment = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
-    except (OverflowError, OSError, ValueError):
-        return str(timestamp_ms)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+format_time: Final = times.format_time

@@ -121,6 +121,11 @@ class Admin:
     def __init__(self, bootstrap: str | Iterable[str], *, cluster: ClusterSettings | None = None) -> None:
         self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
 
+    @property
+    def cluster(self) -> Cluster:
+        """The connections and cached metadata, for the console. Not a stable interface."""
+        return self._cluster
+
     # ---- operation groups, imported lazily
 
     @cached_property

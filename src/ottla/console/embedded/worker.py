@@ -56,7 +56,10 @@ class _Endpoints:
     def _create_console(self, target: ConsoleTarget | str) -> ASGIApp:
         if isinstance(target, str):
             return PlainTextResponse(f"{target}\n/metrics, /healthz and /readyz are available.\n", 403)
-        return PlainTextResponse("Not Found", 404)
+        from ottla.console.app import Console  # loaded on the first visit: many brokers are only scraped
+        from ottla.console.embedded.target import console_settings
+
+        return Console(console_settings(target, self._link))
 
     async def _require_started(self) -> None:
         await asyncio.wait([self._target], timeout=STARTUP_WAIT_SECONDS)

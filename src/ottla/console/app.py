@@ -1,0 +1,134 @@
+"""The console's ASGI application: its URLs, and the checks that precede every page."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from starlette.applications import Starlette
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+from starlette.types import Receive, Scope, Send
+
+from ottla.clock import Clock, SystemClock
+from ottla.console.guard import Guard
+from ottla.console.pages import brokers, groups, login, overview, records, security, topics, transactions
+from ottla.console.problems import EXPECTED, Rejected, explain
+from ottla.console.sessions import Sessions
+from ottla.console.settings import ConsoleSettings
+from ottla.console.visit import Visit, cookie_name, url
+from ottla.errors import SaslAuthenticationFailed
+
+Page = Callable[[Visit], Awaitable[Response]]
+
+TIMEOUT_SECONDS: Final = 30
+MAX_FORM_BYTES: Final = 16 * 1024 * 1024
+MAX_LOGIN_BYTES: Final = 64 * 1024
+
+VIEWS: Final[Mapping[str, Page]] = {
+    "/": overview.show,
+    "/topics": topics.index,
+    "/topics/{topic}": records.index,
+    "/topics/{topic}/tail": records.tail,
+    "/topics/{topic}/records/{partition}/{offset}": records.show,
+    "/topics/{topic}/partitions": topics.partitions,
+    "/topics/{topic}/consumers": topics.consumers,
+    "/topics/{topic}/settings": topics.settings,
+    "/groups": groups.index,
+    "/groups/offsets": groups.offsets,
+    "/groups/members": groups.members,
+    "/transactions": transactions.index,
+    "/brokers": brokers.index,
+    "/brokers/{node}": brokers.show,
+    "/clients": brokers.clients,
+    "/users": security.users,
+    "/acls": security.acls,
+}
+ACTIONS: Final[Mapping[str, Page]] = {
+    "/topics-create": topics.create,  # any name below /topics/ could be a topic
+    "/topics/{topic}/produce": records.produce,
+    "/topics/{topic}/settings/{name}": topics.edit_setting,
+    "/topics/{topic}/grow": topics.grow,
+    "/topics/{topic}/delete": topics.delete,
+    "/groups/reset": groups.reset,
+    "/groups/forget": groups.forget,
+    "/groups/delete": groups.delete,
+    "/transactions/abort": transactions.abort,
+    "/users/set": security.set_user,
+    "/users/delete": security.delete_user,
+    "/acls/create": security.create_acl,
+    "/acls/delete": security.delete_acl,
+}
+"""The pages that change the cluster. A read-only console refuses them."""
+
+
+class Console:
+    """The ASGI application. Call `aclose` when it has stopped."""
+
+    def __init__(self, settings: ConsoleSettings, clock: Clock | None = None) -> None:
+        self._settings = settings
+        self._clock = clock or SystemClock()
+        self._sessions = Sessions(settings, self._clock)
+        actions = dict.fromkeys(ACTIONS, _read_only) if settings.is_read_only else ACTIONS
+        routes = [
+            Mount("/static", StaticFiles(directory=Path(__file__).with_name("static"))),
+            *(self._route(path, page, "GET") for path, page in VIEWS.items()),
+            *(self._route(path, page, "GET", "POST") for path, page in actions.items()),
+            self._route("/login", login.log_in, "GET", "POST"),
+            self._route("/logout", login.log_out, "POST"),
+            self._route("/{path:path}", _not_found, "GET"),
+        ]
+        self._app = Guard(Starlette(routes=routes), settings.allowed_hosts)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._app(scope, receive, send)
+
+    async def aclose(self) -> None:
+        """Close all connections to the cluster."""
+        await self._sessions.close()
+
+    def _route(self, path: str, page: Page, *methods: str) -> Route:
+        return Route(path, partial(self._respond, page), methods=list(methods))
+
+    async def _respond(self, page: Page, request: Request) -> Response:
+        session = await self._sessions.find(request.cookies.get(cookie_name(request, "session"), ""))
+        visit = Visit(request, self._settings, self._sessions, session, self._clock.wall_ms())
+        if visit.needs_login and page is not login.log_in:
+            return _to_login(visit)
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                if visit.is_post:
+                    await _accept_form(visit)
+                return await page(visit)
+        except ClientDisconnect:
+            return Response(status_code=400)
+        except EXPECTED as error:
+            if isinstance(error, SaslAuthenticationFailed) and session.user is not None:  # revoked or expired
+                await self._sessions.end(session)
+                return _to_login(visit)
+            problem = explain(error)
+            return visit.render("problem.html", problem.status, problem=problem)
+
+
+async def _accept_form(visit: Visit) -> None:
+    await visit.read_form(MAX_LOGIN_BYTES if visit.needs_login else MAX_FORM_BYTES)
+    if not secrets.compare_digest(visit.form.get("csrf", "").encode(), visit.session.csrf_token.encode()):
+        raise Rejected("The form has expired. Reload it and try again.", 403)
+
+
+def _to_login(visit: Visit) -> Response:
+    return visit.redirect(url("/login", next=None if visit.is_post else visit.link()))
+
+
+async def _read_only(visit: Visit) -> Response:
+    raise Rejected("This console is read-only.", 403)
+
+
+async def _not_found(visit: Visit) -> Response:
+    raise Rejected("There is no page at this address.", 404)

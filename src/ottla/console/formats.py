@@ -1,0 +1,122 @@
+"""Format numbers and record contents as text. Unknown values are a dash, never zero."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+from typing import Final, NamedTuple
+
+from ottla.times import format_time
+
+UNKNOWN: Final = "–"
+PREVIEW_BYTES: Final = 240
+TEXT_BYTES: Final = 256 * 1024
+HEX_BYTES: Final = 16 * 1024
+MAX_INDENT: Final = 20
+VIEWS: Final = ("auto", "json", "text", "hex")
+
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:"\s]+')
+
+
+def number(value: float | None) -> str:
+    if value is None:
+        return UNKNOWN
+    return f"{value:.2g}" if 0 < value < 10 else f"{round(value):,}"
+
+
+def size(value: float | None) -> str:
+    return _scaled(value, 1024, (" B", " KiB", " MiB", " GiB", " TiB", " PiB"))
+
+
+def short_number(value: float) -> str:
+    return _scaled(value, 1000, ("", "k", "M", "G", "T"))
+
+
+def _scaled(value: float | None, base: int, units: tuple[str, ...]) -> str:
+    if value is None:
+        return UNKNOWN
+    power = sum(value >= base**exponent for exponent in range(1, len(units)))
+    return f"{round(value / base**power, 1):g}{units[power]}"
+
+
+def duration(milliseconds: int | None) -> str:
+    if milliseconds is None:
+        return UNKNOWN
+    for unit, length in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
+        if milliseconds >= length:
+            return f"{round(milliseconds / length, 1):g} {unit}"
+    return f"{max(milliseconds, 0) // 1000} s"
+
+
+def moment(timestamp_ms: int | None) -> str:
+    if timestamp_ms is None or timestamp_ms < 0:
+        return UNKNOWN
+    return format_time(timestamp_ms).replace("T", " ").removesuffix("Z")
+
+
+class Content(NamedTuple):
+    """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex"."""
+
+    view: str
+    text: str = ""
+    size: int = 0
+    shown: int = 0
+
+
+def preview(data: bytes | None) -> Content:
+    """Return the start of a key or value for a table row."""
+    if data is None:
+        return Content("null")
+    text = _as_text(data, PREVIEW_BYTES)
+    head = data[:PREVIEW_BYTES]
+    return Content("hex" if text is None else "text", head.hex(" ") if text is None else text, len(data), len(head))
+
+
+def content(data: bytes | None, view: str) -> Content:
+    """Return a key or value in one of `VIEWS`. What is not JSON falls back to text, or to hex if it is binary."""
+    if data is None:
+        return Content("null")
+    head = data[:TEXT_BYTES]
+    text = _CONTROL.sub("\ufffd", head.decode(errors="replace")) if view == "text" else _as_text(data, TEXT_BYTES)
+    if view == "hex" or text is None:
+        return Content("hex", _hex_dump(data[:HEX_BYTES]), len(data), min(len(data), HEX_BYTES))
+    if view != "text" and _is_json(text):
+        return Content("json", _indent_json(text), len(data), len(head))
+    return Content("text", text, len(data), len(head))
+
+
+def _as_text(data: bytes, limit: int) -> str | None:
+    try:  # the limit may cut a character in two
+        text = codecs.getincrementaldecoder("utf-8")().decode(data[:limit], final=len(data) <= limit)
+    except UnicodeDecodeError:
+        return None
+    return None if _CONTROL.search(text) else text
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text, parse_int=str)
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def _indent_json(text: str) -> str:
+    """Change only whitespace: parsing and printing would round numbers and drop duplicate keys."""
+    parts, depth = [], 0
+    for token in _JSON_TOKEN.findall(text):
+        opens, closes = token in ("{", "["), token in ("}", "]")
+        depth += opens - closes
+        new_line = "\n" + "  " * min(depth, MAX_INDENT)
+        parts += [new_line * closes, ": " if token == ":" else token, new_line * (opens or token == ",")]
+    return "".join(parts)
+
+
+def _hex_dump(data: bytes) -> str:
+    lines = []
+    for start in range(0, len(data), 16):
+        row = data[start : start + 16]
+        lines.append(f"{start:08x}  {row.hex(' '):47}  {re.sub(rb'[^ -~]', b'.', row).decode()}")
+    return "\n".join(lines)

@@ -1,0 +1,131 @@
+"""Groups of all types: lag, members, offset resets and deletion."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from starlette.responses import Response
+
+from ottla.client.admin.controller import only
+from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.client.admin.offset_reset import Change, ResetRefused, ResetTarget, apply_reset, plan_reset
+from ottla.console.forms import Field, Form, run_form
+from ottla.console.problems import Rejected, explain, raise_first
+from ottla.console.queries.lag import list_groups, measure_lag, time_lags
+from ottla.console.queries.partitions import all_topics, total
+from ottla.console.tables import paginate, search
+from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
+from ottla.errors import UnknownTopicOrPartition
+from ottla.model import TopicPartition
+from ottla.times import InvalidTime, parse_time
+
+
+async def index(visit: Visit) -> Response:
+    await all_topics(visit.admin)
+    groups = search(visit, await list_groups(visit.admin), lambda group: group.name)
+    await measure_lag(visit.admin, groups)
+    return visit.render("groups.html", table=paginate(visit, groups, "name", "type", "state", "lag"))
+
+
+async def _describe(visit: Visit) -> GroupDescription:
+    await visit.admin.cluster.refresh()  # topics may have grown
+    return only(await visit.admin.groups.describe([visit.text("id")]))
+
+
+def _home(visit: Visit) -> str:
+    return url("/groups/offsets", id=visit.text("id"))
+
+
+async def offsets(visit: Visit) -> Response:
+    group = await _describe(visit)
+    owners: defaultdict[TopicPartition, list[str]] = defaultdict(list)
+    for member in group.members:
+        for partition in member.assignment or ():
+            owners[partition].append(member.client_id or member.member_id)
+    rows = await visit.admin.groups.lag(group.group_id, owners)
+    table = paginate(visit, rows, "partition", "lag")
+    lags = [row.lag for row in rows if row.committed is not None]
+    return visit.render(
+        "offsets.html",
+        group=group,
+        table=table,
+        owners=owners,
+        lag=total(lags) if lags else None,
+        ages=await time_lags(visit.admin, table.rows, visit.now_ms),
+    )
+
+
+async def members(visit: Visit) -> Response:
+    group = await _describe(visit)
+    return visit.render("members.html", group=group, table=paginate(visit, group.members))
+
+
+async def reset(visit: Visit) -> Response:
+    """Preview a reset, then commit exactly the previewed offsets."""
+    group = await _describe(visit)
+    if visit.is_post:
+        results = await apply_reset(visit.admin, group.group_id, _parse_plan(visit.text("plan")))
+        if failed := [f"{partition}: {error}" for partition, error in results.items() if error is not None]:
+            raise Rejected(f"{len(failed)} of {len(results)} offsets were not reset. {failed[0]}")
+        return visit.redirect(_home(visit), "The offsets were reset.")
+    try:
+        changes, problem = await _preview(visit), None
+    except (Rejected, ResetRefused, InvalidTime, UnknownTopicOrPartition) as error:
+        changes, problem = [], explain(error)
+    plan = " ".join(f"{change.row.partition}:{change.offset}" for change in changes)
+    return visit.render("reset.html", group=group, table=paginate(visit, changes), plan=plan, problem=problem)
+
+
+async def _preview(visit: Visit) -> list[Change]:
+    to, at = visit.text("to"), visit.text("at").strip()
+    if to in ("start", "end"):
+        target = ResetTarget(to)
+    elif to == "time":
+        target = ResetTarget(at, parse_time(at, visit.now_ms))
+    elif to in (signs := {"offset": "", "back": "-", "forward": "+"}):
+        target = ResetTarget(f"{signs[to]}{parse_integer('Value', at, 0, INT64_MAX)}")
+    else:
+        return []
+    partition = visit.integer("partition")
+    partitions = [] if partition is None else [partition]
+    return await plan_reset(visit.admin, visit.text("id"), target, visit.text("topic").split(), partitions)
+
+
+def _parse_plan(text: str) -> dict[TopicPartition, int]:
+    plan = {}
+    for item in text.split():
+        name, _, offset = item.rpartition(":")
+        topic, _, partition = name.rpartition("-")
+        plan[TopicPartition(topic, parse_integer("plan", partition))] = parse_integer("plan", offset, 0, INT64_MAX)
+    if not plan:
+        raise Rejected("Preview the reset first.")
+    return plan
+
+
+async def forget(visit: Visit) -> Response:
+    group = await _describe(visit)
+    partitions = [row.partition for row in await visit.admin.groups.lag(group.group_id)]
+    if not partitions:
+        return visit.redirect(_home(visit), "The group has no offsets to delete.")
+
+    async def submit() -> Response:
+        topic = visit.text("topic")
+        if group.group_type == SHARE:
+            only(await visit.admin.share_groups.delete_offsets(group.group_id, [topic]))
+        else:
+            chosen = [partition for partition in partitions if partition.topic == topic]
+            raise_first((await visit.admin.groups.delete_offsets(group.group_id, chosen)).values())
+        return visit.redirect(_home(visit), f"Deleted the offsets for {topic}.")
+
+    fields = [Field("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
+    warning = "The group loses its position in this topic."
+    return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning), submit)
+
+
+async def delete(visit: Visit) -> Response:
+    async def submit() -> Response:
+        only(await visit.admin.groups.delete([visit.text("id")]))
+        return visit.redirect("/groups", f"Deleted group {visit.text('id')}.")
+
+    warning = "Its offsets are deleted permanently. Consumers that join later start at their auto.offset.reset."
+    return await run_form(visit, Form("Delete group", _home(visit), (), visit.text("id"), warning), submit)

@@ -1,0 +1,37 @@
+"""Logging in and out."""
+
+from __future__ import annotations
+
+import re
+
+from starlette.responses import Response
+
+from ottla.console.forms import Field, Form, run_form
+from ottla.console.visit import Visit, cookie_name
+
+
+async def log_in(visit: Visit) -> Response:
+    is_local = re.fullmatch(r"/(?![/\\])[!-~]*", visit.text("next"))
+    response = visit.redirect(visit.text("next") if is_local else "/")
+    if not visit.needs_login:
+        return response
+
+    async def submit() -> Response:
+        session = await visit.sessions.log_in(visit.text("mechanism"), visit.text("user"), visit.text("password"))
+        visit.set_cookie(response, "session", session.id)
+        return response
+
+    takes_tokens = "OAUTHBEARER" in visit.settings.mechanisms
+    fields = [
+        Field("user", "User name", is_required=not takes_tokens),
+        Field("password", "Password or token" if takes_tokens else "Password", "password", is_required=True),
+        Field("mechanism", "Mechanism", choices=visit.settings.mechanisms, hint="Use your Kafka credentials."),
+    ]
+    return await run_form(visit, Form("Log in", "", fields), submit)
+
+
+async def log_out(visit: Visit) -> Response:
+    await visit.sessions.end(visit.session)
+    response = visit.redirect("/login")
+    response.delete_cookie(cookie_name(visit.request, "session"))
+    return response

@@ -1,0 +1,116 @@
+"""SCRAM users and ACLs."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final, TypeVar
+
+from starlette.responses import Response
+
+from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, AclFilter, Operation, Pattern, Permission, Resource
+from ottla.client.admin.controller import only
+from ottla.client.admin.users import ScramMechanism
+from ottla.console.forms import Field, Form, run_form
+from ottla.console.problems import Rejected
+from ottla.console.tables import paginate, search
+from ottla.console.visit import Visit
+from ottla.errors import KafkaError, SecurityDisabled
+
+MECHANISMS: Final = {"SCRAM-SHA-512": ScramMechanism.SHA_512, "SCRAM-SHA-256": ScramMechanism.SHA_256}
+
+E = TypeVar("E", bound=IntEnum)
+
+
+async def users(visit: Visit) -> Response:
+    found = await visit.admin.users.scram_credentials()
+    rows = sorted((name, result) for name, result in found.items() if not isinstance(result, KafkaError))
+    return visit.render("users.html", table=paginate(visit, search(visit, rows, lambda row: row[0])))
+
+
+async def set_user(visit: Visit) -> Response:
+    async def submit() -> Response:
+        name, mechanism = visit.text("name"), visit.text("mechanism")
+        await visit.admin.users.set_scram_password(name, visit.text("password"), MECHANISMS[mechanism])
+        return visit.redirect("/users", f"Saved the {mechanism} password of {name}.")
+
+    fields = [
+        Field("name", "User name", value=visit.text("name"), is_required=True),
+        Field("password", "Password", "password", is_required=True),
+        Field("mechanism", "Mechanism", choices=list(MECHANISMS), hint="Replaces the user's password for this one."),
+    ]
+    return await run_form(visit, Form("Save user", "/users", fields), submit)
+
+
+async def delete_user(visit: Visit) -> Response:
+    name = visit.text("name")
+
+    async def submit() -> Response:
+        for credential in only(await visit.admin.users.scram_credentials([name])):
+            await visit.admin.users.remove_scram_password(name, credential.mechanism)
+        return visit.redirect("/users", f"Deleted user {name}.")
+
+    warning = "The user can no longer log in. Open connections and the user's ACLs remain."
+    return await run_form(visit, Form("Delete user", "/users", (), name, warning), submit)
+
+
+async def acls(visit: Visit) -> Response:
+    try:
+        rows = search(visit, sorted(await visit.admin.acls.describe()), _describe)
+    except SecurityDisabled:
+        return visit.render("acls.html", table=None)
+    return visit.render("acls.html", table=paginate(visit, rows, "principal", "name"))
+
+
+async def create_acl(visit: Visit) -> Response:
+    async def submit() -> Response:
+        only(await visit.admin.acls.create([_parse_acl(visit)]))
+        return visit.redirect("/acls", "Created the ACL.")
+
+    fields = [
+        Field("principal", "Principal", hint="For example User:alice, or User:* for everyone.", is_required=True),
+        Field("permission", "Permission", value="ALLOW", choices=_choices(Permission)),
+        Field("operation", "Operation", value="READ", choices=_choices(Operation)),
+        Field("resource", "Resource type", choices=_choices(Resource)),
+        Field("name", "Resource name", hint=f"* matches all. The cluster is named {CLUSTER_NAME}.", is_required=True),
+        Field("pattern", "Pattern", choices=_choices(Pattern)),
+        Field("host", "Host", value=WILDCARD, is_required=True),
+    ]
+    return await run_form(visit, Form("Create ACL", "/acls", fields), submit)
+
+
+async def delete_acl(visit: Visit) -> Response:
+    acl = _parse_acl(visit)
+
+    async def submit() -> Response:
+        deleted = only(await visit.admin.acls.delete([AclFilter(*acl)]))
+        return visit.redirect("/acls", "Deleted the ACL." if deleted else "The ACL no longer exists.")
+
+    warning = "The change applies to connected clients immediately."
+    return await run_form(visit, Form("Delete ACL", "/acls", (), _describe(acl), warning), submit)
+
+
+def _describe(acl: Acl) -> str:
+    target = f"{acl.pattern.name} {acl.resource.name}".lower()
+    return f"{acl.permission.name} {acl.principal} to {acl.operation.name} {target} {acl.name} from {acl.host}"
+
+
+def _choices(kind: type[IntEnum]) -> list[str]:
+    """Omit the values for filters, with which one deletion could match many ACLs."""
+    return [member.name for member in kind if member.name not in ("UNKNOWN", "ANY", "MATCH")]
+
+
+def _parse_acl(visit: Visit) -> Acl:
+    def member(kind: type[E], name: str) -> E:
+        if visit.text(name) not in _choices(kind):
+            raise Rejected(f"{name}: expected one of {', '.join(_choices(kind))}")
+        return kind[visit.text(name)]
+
+    return Acl(
+        visit.text("principal"),
+        member(Operation, "operation"),
+        member(Resource, "resource"),
+        visit.text("name"),
+        member(Pattern, "pattern"),
+        member(Permission, "permission"),
+        visit.text("host"),
+    )

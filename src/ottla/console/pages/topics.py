@@ -1,0 +1,173 @@
+"""Topics: the list, partitions, consumers and settings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+from typing import Final
+
+from starlette.responses import Response
+
+from ottla.client.admin.admin import BROKER_DEFAULT, Admin
+from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.admin.controller import only
+from ottla.client.metadata import TopicInfo
+from ottla.config.documentation import has_effect, sentence
+from ottla.config.setting import Scope
+from ottla.console.formats import UNKNOWN, duration
+from ottla.console.forms import Field, Form, parse_pairs, run_form
+from ottla.console.problems import Rejected
+from ottla.console.queries.lag import list_groups, measure_lag
+from ottla.console.queries.partitions import all_topics, describe_partitions, total
+from ottla.console.tables import paginate, search
+from ottla.console.visit import Visit, parse_integer, url
+from ottla.errors import KafkaError
+
+MAX_REPLICAS: Final = 2**15 - 1
+PROPAGATION_SECONDS: Final = 0.15
+"""Kafka's brokers learn of a change shortly after the controller confirms it; the next page should show it."""
+
+
+@dataclass(slots=True)
+class TopicRow:
+    info: TopicInfo
+    name: str
+    partitions: int
+    records: int | None = None
+    size: int | None = None
+    cleanup: str = UNKNOWN
+    retention: str = UNKNOWN
+
+
+async def index(visit: Visit) -> Response:
+    topics = [topic for topic in await all_topics(visit.admin) if visit.text("internal") or not topic.is_internal]
+    rows = [TopicRow(one, one.name, len(one.partitions)) for one in search(visit, topics, lambda one: one.name)]
+    current_page = partial(paginate, visit, rows, "name", "partitions", "records", "size")
+    needs_all = visit.text("sort").removeprefix("-") in ("records", "size")
+    await _add_sizes(visit.admin, rows if needs_all else current_page().rows)
+    table = current_page()
+    await _add_retention(visit.admin, table.rows)
+    return visit.render("topics.html", table=table)
+
+
+async def _add_sizes(admin: Admin, rows: Sequence[TopicRow]) -> None:
+    by_name = {row.name: row for row in rows}
+    for name, group in groupby(await describe_partitions(admin, [row.info for row in rows]), lambda one: one.topic):
+        parts = list(group)
+        by_name[name].records = total(part.records for part in parts)
+        by_name[name].size = total(part.size for part in parts)
+
+
+async def _add_retention(admin: Admin, rows: Sequence[TopicRow]) -> None:
+    by_resource = {ConfigResource.topic(row.name): row for row in rows}
+    results = await admin.describe_configs(list(by_resource), ["cleanup.policy", "retention.ms"])
+    for resource, entries in results.items():
+        if not isinstance(entries, KafkaError):
+            row, values = by_resource[resource], {name: entry.value or "" for name, entry in entries.items()}
+            row.cleanup = values.get("cleanup.policy", UNKNOWN)
+            if retention := values.get("retention.ms"):
+                expires = "delete" in row.cleanup and retention.isdecimal()
+                row.retention = duration(int(retention)) if expires else "no time limit"
+
+
+async def partitions(visit: Visit) -> Response:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    rows = await describe_partitions(visit.admin, [topic])
+    return visit.render("partitions.html", topic=topic, table=paginate(visit, rows, "records", "size"))
+
+
+async def consumers(visit: Visit) -> Response:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    groups = [group for group in await list_groups(visit.admin) if topic.name in group.topics]
+    for group in groups:
+        group.committed = {key: offset for key, offset in group.committed.items() if key.topic == topic.name}
+    await measure_lag(visit.admin, groups)
+    return visit.render("consumers.html", topic=topic, table=paginate(visit, groups, "name", "type", "state", "lag"))
+
+
+async def settings(visit: Visit) -> Response:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    entries = search(visit, (await _settings_of(visit)).values(), lambda entry: entry.name)
+    return visit.render("settings.html", topic=topic, entries=entries)
+
+
+async def _settings_of(visit: Visit) -> dict[str, ConfigEntry]:
+    return only(await visit.admin.describe_configs([ConfigResource.topic(visit.text("topic"))]))
+
+
+async def edit_setting(visit: Visit) -> Response:
+    topic, name = visit.text("topic"), visit.text("name")
+    entry = (await _settings_of(visit)).get(name)
+    if entry is None:
+        raise Rejected(f"Topics have no setting {name!r}.", 404)
+    back = url(f"/topics/{topic}/settings")
+
+    async def submit() -> Response:
+        value = None if visit.form.get("reset") else visit.text("value").strip()
+        only(await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}}))
+        return await _changed(visit, back, f"Saved {name}.")
+
+    description = sentence(Scope.TOPIC, name)
+    hint = description.replace("`", "") if description and has_effect(Scope.TOPIC, name) else ""
+    fields = [Field("value", name, value=entry.value or "", hint=hint), Field("reset", "Use the default", "checkbox")]
+    can_delete = "retention" in name or name == "cleanup.policy"
+    warning = "Records that the new value no longer retains are deleted permanently." if can_delete else ""
+    return await run_form(visit, Form("Change setting", back, fields, topic, warning), submit)
+
+
+async def create(visit: Visit) -> Response:
+    async def submit() -> Response:
+        name = visit.text("name").strip()
+        await visit.admin.create_topic(
+            name,
+            partitions=visit.integer("partitions", 1) or BROKER_DEFAULT,
+            replication_factor=visit.integer("replicas", 1, MAX_REPLICAS) or BROKER_DEFAULT,
+            configs={key: value.strip() for key, value in parse_pairs("Settings", visit.text("settings"))},
+        )
+        with suppress(KafkaError):
+            await visit.admin.cluster.topic(name)  # waits until the broker knows it
+        return visit.redirect(url(f"/topics/{name}"), f"Created topic {name}.")
+
+    fields = [
+        Field("name", "Name", hint="Letters, digits, dots, underscores and hyphens.", is_required=True),
+        Field("partitions", "Partitions", "number", hint="Leave empty for the broker's default."),
+        Field("replicas", "Replication factor", "number", hint="Leave empty for the broker's default."),
+        Field("settings", "Settings", "textarea", hint="One per line, such as cleanup.policy=compact."),
+    ]
+    return await run_form(visit, Form("Create topic", "/topics", fields), submit)
+
+
+async def grow(visit: Visit) -> Response:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    back = url(f"/topics/{topic.name}/partitions")
+
+    async def submit() -> Response:
+        await visit.admin.grow_topic(topic.name, parse_integer("New total", visit.text("total"), 1))
+        return await _changed(visit, back, "Added partitions.")
+
+    fields = [Field("total", "New total", "number", str(len(topic.partitions) + 1), is_required=True)]
+    warning = "Partitions cannot be removed later, and existing keys may map to different partitions."
+    return await run_form(visit, Form("Add partitions", back, fields, topic.name, warning), submit)
+
+
+async def delete(visit: Visit) -> Response:
+    name = visit.text("topic")
+
+    async def submit() -> Response:
+        if visit.form.get("confirm", "").strip() != name:
+            raise Rejected("The name does not match. Nothing was deleted.")
+        await visit.admin.delete_topic(name)
+        return await _changed(visit, "/topics", f"Deleted topic {name}.")
+
+    fields = [Field("confirm", "Type the topic's name to confirm", is_required=True)]
+    warning = "All of its records are deleted permanently."
+    return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), fields, name, warning), submit)
+
+
+async def _changed(visit: Visit, target: str, notice: str) -> Response:
+    await asyncio.sleep(PROPAGATION_SECONDS)
+    return visit.redirect(target, notice)

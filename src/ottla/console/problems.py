@@ -1,0 +1,60 @@
+"""Explain failures to the visitor."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from ottla import errors
+from ottla.client.admin.offset_reset import ResetRefused
+from ottla.protocol.primitives import EncodeError
+from ottla.times import InvalidTime
+
+
+class Rejected(Exception):
+    """The console itself rejects a request."""
+
+    def __init__(self, text: str, status: int = 400) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+EXPECTED: Final = (errors.KafkaError, Rejected, ResetRefused, InvalidTime, EncodeError, TimeoutError)
+_MISSING: Final = (errors.UnknownTopicOrPartition, errors.GroupIdNotFound, errors.TransactionalIdNotFound)
+_TITLES: Final = {403: "Not allowed", 404: "Not found"}
+
+
+class Problem(NamedTuple):
+    """A failure as shown on a page."""
+
+    status: int
+    title: str
+    detail: str
+    advice: str = ""
+
+
+def explain(error: Exception) -> Problem:
+    """Describe one of the `EXPECTED` errors."""
+    if isinstance(error, TimeoutError):
+        return Problem(503, "The cluster is not responding", "The request timed out; a change may still take effect.")
+    if not isinstance(error, errors.KafkaError):
+        status = error.status if isinstance(error, Rejected) else 400
+        return Problem(status, _TITLES.get(status, "Invalid request"), str(error))
+    if isinstance(error, errors.NetworkException):
+        advice = "Check that a broker is running and that its advertised address is reachable."
+        return Problem(503, "Cannot reach the cluster", str(error), advice)
+    detail = f"{error} [{error.name}]"
+    if error.name.endswith("AUTHORIZATION_FAILED"):
+        return Problem(403, "No access", detail, "Ask an administrator for an ACL that allows this.")
+    if isinstance(error, errors.SaslAuthenticationFailed):
+        return Problem(403, "Login failed", str(error))
+    if isinstance(error, _MISSING):
+        return Problem(404, _TITLES[404], detail, "It may have been deleted.")
+    return Problem(503 if error.retriable else 400, "The cluster rejected the request", detail)
+
+
+def raise_first(results: Iterable[object]) -> None:
+    """Raise the first error among the results of a batch call."""
+    for result in results:
+        if isinstance(result, errors.KafkaError):
+            raise result

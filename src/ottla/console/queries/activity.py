@@ -1,0 +1,61 @@
+"""Throughput and lag over time. Samples are taken only while the overview is open, so an idle console is free."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from typing import Final
+
+from ottla.client.admin.admin import Admin
+from ottla.client.metadata import TopicInfo
+from ottla.clock import Clock
+from ottla.console.queries.lag import GroupRow, list_groups, measure_lag
+from ottla.console.queries.partitions import Offsets, all_topics, partitions_of
+
+HISTORY_MS: Final = 15 * 60_000
+MIN_INTERVAL_MS: Final = 900
+
+
+class Activity:
+    """One session's samples. `rates` has the latest records per second by topic, or None before a second sample."""
+
+    def __init__(self, admin: Admin, clock: Clock) -> None:
+        self._admin = admin
+        self._clock = clock
+        self._lock = asyncio.Lock()
+        self._ends: Offsets = {}
+        self._sampled_ms = -HISTORY_MS
+        self.topics: list[TopicInfo] = []
+        self.groups: list[GroupRow] = []
+        self.rates: dict[str, float] | None = None
+        self.throughput: deque[tuple[int, float]] = deque()
+        self.lag: deque[tuple[int, float]] = deque()
+
+    async def sample(self) -> None:
+        """Take a sample, unless another browser tab just did. Raises `KafkaError`."""
+        async with self._lock:
+            if 0 <= self._clock.wall_ms() - self._sampled_ms < MIN_INTERVAL_MS:
+                return
+            topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
+            groups = await list_groups(self._admin)
+            ends = await measure_lag(self._admin, groups, partitions_of(topics))
+            self.topics, self.groups = topics, groups
+            self._record(ends, self._clock.wall_ms())
+
+    def _record(self, ends: Offsets, now_ms: int) -> None:
+        elapsed_ms = now_ms - self._sampled_ms
+        self.rates = None
+        if 0 < elapsed_ms < HISTORY_MS:
+            written: Counter[str] = Counter()
+            for partition, end in ends.items():
+                written[partition.topic] += max(0, end - self._ends.get(partition, end))
+            self.rates = {topic: count * 1000 / elapsed_ms for topic, count in written.items()}
+            rate = sum(self.rates.values())
+            if not self.throughput:
+                self.throughput.append((self._sampled_ms, rate))
+            self.throughput.append((now_ms, rate))
+        self.lag.append((now_ms, sum(group.lag or 0 for group in self.groups)))
+        for series in (self.throughput, self.lag):
+            while series and series[0][0] < now_ms - HISTORY_MS:
+                series.popleft()
+        self._ends, self._sampled_ms = ends, now_ms

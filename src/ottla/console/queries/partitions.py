@@ -1,0 +1,91 @@
+"""Topics, offsets and sizes. Requests are split, so that none occupies a broker for long."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeVar
+
+from ottla.client.admin.admin import Admin
+from ottla.client.metadata import PartitionInfo, TopicInfo
+from ottla.errors import KafkaError
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+
+PARTITIONS_PER_REQUEST: Final = 1000
+
+T = TypeVar("T")
+Offsets = dict[TopicPartition, int]
+
+
+class PartitionRow(NamedTuple):
+    """A partition's extent; None if unavailable. `records` counts offsets, including gaps and markers."""
+
+    topic: str
+    info: PartitionInfo
+    start: int | None
+    end: int | None
+    records: int | None
+    size: int | None
+
+
+def chunks(items: Sequence[T], length: int = PARTITIONS_PER_REQUEST) -> Iterator[Sequence[T]]:
+    return (items[start : start + length] for start in range(0, len(items), length))
+
+
+def total(values: Iterable[int | None]) -> int | None:
+    """Return the sum, or None if any part is unknown."""
+    parts = list(values)
+    return None if None in parts else sum(filter(None, parts))
+
+
+def partitions_of(topics: Iterable[TopicInfo]) -> list[TopicPartition]:
+    return [TopicPartition(topic.name, row.partition) for topic in topics for row in topic.partitions]
+
+
+async def all_topics(admin: Admin) -> list[TopicInfo]:
+    """List the visible topics by name, and refresh the client's leaders from the same response."""
+    cluster = admin.cluster
+    response = await cluster.ask_metadata(None)
+    cluster.update(response)
+    for deleted in cluster.topics.keys() - {row.name for row in response.topics}:
+        del cluster.topics[deleted]
+    return sorted(cluster.topics.values())
+
+
+async def offsets_at(admin: Admin, partitions: Iterable[TopicPartition], timestamp_ms: int) -> Offsets:
+    """Look up offsets, omitting unavailable partitions. Their metadata must be loaded."""
+    found: Offsets = {}
+    for chunk in chunks([partition for partition in partitions if admin.cluster.leader_of(partition) is not None]):
+        results = await admin.list_offsets(dict.fromkeys(chunk, timestamp_ms))
+        found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
+    return found
+
+
+async def describe_partitions(admin: Admin, topics: Sequence[TopicInfo]) -> list[PartitionRow]:
+    """Return the offsets and sizes of all partitions of these topics."""
+    partitions = partitions_of(topics)
+    starts = await offsets_at(admin, partitions, EARLIEST_TIMESTAMP)
+    ends = await offsets_at(admin, partitions, LATEST_TIMESTAMP)
+    sizes = await _leader_sizes(admin, partitions)
+    rows = []
+    for key, info in zip(partitions, (info for topic in topics for info in topic.partitions), strict=True):
+        start, end = starts.get(key), ends.get(key)
+        records = None if start is None or end is None else end - start
+        rows.append(PartitionRow(key.topic, info, start, end, records, sizes.get(key)))
+    return rows
+
+
+async def _leader_sizes(admin: Admin, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
+    by_leader: defaultdict[int, list[TopicPartition]] = defaultdict(list)
+    for partition in partitions:
+        if (leader := admin.cluster.leader_of(partition)) is not None:
+            by_leader[leader].append(partition)
+    sizes: dict[TopicPartition, int] = {}
+    for leader, led in by_leader.items():
+        with suppress(KafkaError):  # sizes need Describe on the cluster
+            for chunk in chunks(led):
+                for directory in (await admin.replicas.log_dirs(leader, chunk)).values():
+                    if not isinstance(directory, KafkaError):
+                        sizes |= {key: one.size_bytes for key, one in directory.replicas.items() if not one.is_future}
+    return sizes

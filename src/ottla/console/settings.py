@@ -1,0 +1,38 @@
+"""What a console connects to and what it permits."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ottla.client.cluster import ClusterSettings
+from ottla.client.connection import ConnectionSettings
+
+CLIENT_DEFAULTS: Final = ClusterSettings(
+    connection=ConnectionSettings(client_id="ottla-console", connect_timeout_ms=5_000, request_timeout_ms=15_000),
+    api_timeout_ms=5_000,
+    allow_auto_create_topics=False,
+)
+MECHANISMS: Final = ("SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN", "OAUTHBEARER")
+
+
+@dataclass(frozen=True, slots=True)
+class ConsoleSettings:
+    """The configuration of a console.
+
+    Attributes:
+        bootstrap: HOST:PORT addresses, separated by commas.
+        cluster: Client settings. A login replaces their credentials.
+        mechanisms: The SASL mechanisms of the login page. Without any, all visitors share `cluster`'s identity.
+        is_read_only: Refuse every change.
+        allowed_hosts: Accepted Host names besides localhost and IP addresses.
+        list_clients: Returns the broker's connections, if the console belongs to a broker.
+    """
+
+    bootstrap: str
+    cluster: ClusterSettings = CLIENT_DEFAULTS
+    mechanisms: Sequence[str] = ()
+    is_read_only: bool = False
+    allowed_hosts: Sequence[str] = ()
+    list_clients: Callable[[], Awaitable[list[Mapping[str, Any]]]] | None = None

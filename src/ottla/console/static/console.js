@@ -1,0 +1,61 @@
+// Enhancements for the server-rendered pages. This code never builds HTML from data.
+import { startLiveUpdates } from "./live.js";
+
+const root = document.documentElement;
+
+function toggleTheme() {
+  const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
+  root.dataset.theme = (root.dataset.theme || system) === "dark" ? "light" : "dark";
+  localStorage.setItem("theme", root.dataset.theme);
+}
+
+function moveRowFocus(step) {
+  const links = [...document.querySelectorAll("tbody td:first-child a")];
+  links[Math.max(0, links.indexOf(document.activeElement) + step)]?.focus();
+}
+
+let awaitsSection = false;
+function handleKey(event) {
+  if (event.key === "Escape") document.activeElement.blur();
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches("input, textarea, select")) return;
+  if (awaitsSection) {
+    document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
+  } else if (event.key === "/") {
+    event.preventDefault();
+    document.querySelector("[name=q]")?.focus();
+  } else if (event.key === "j" || event.key === "k") {
+    moveRowFocus(event.key === "j" ? 1 : -1);
+  }
+  awaitsSection = !awaitsSection && event.key === "g";
+}
+
+function handleClick(event) {
+  if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+  if (event.target.closest("a[href^='/']:not([download])")) root.classList.add("loading");
+  else if (getSelection().isCollapsed) event.target.closest(".records tr")?.querySelector("a")?.click();
+}
+
+function handleSubmit(event) {
+  // A double click must not produce a record twice.
+  if (event.target.method === "post" && root.classList.contains("loading")) event.preventDefault();
+  root.classList.add("loading");
+}
+
+function highlightJson(code) {
+  const parts = code.textContent.split(/("(?:[^"\\]|\\.)*":?)/);
+  code.replaceChildren();
+  for (const text of parts) {
+    const className = text.startsWith('"') ? (text.endsWith(":") ? "json-key" : "json-string") : "";
+    code.append(Object.assign(document.createElement("span"), { className, textContent: text }));
+  }
+}
+
+addEventListener("keydown", handleKey);
+addEventListener("click", handleClick);
+addEventListener("submit", handleSubmit);
+addEventListener("change", ({ target }) => target.matches("[data-submit]") && target.form.requestSubmit());
+addEventListener("pageshow", () => root.classList.remove("loading"));
+document.querySelector("#theme")?.addEventListener("click", toggleTheme);
+document.querySelector("#unencrypted")?.toggleAttribute("hidden", isSecureContext);
+document.querySelectorAll("pre.json code").forEach(highlightJson);
+startLiveUpdates();

@@ -1,0 +1,78 @@
+// Live views poll their own page, one request at a time, and adopt the part that changed.
+
+const MAX_TAIL_ROWS = 500;
+const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
+
+const find = (selector) => document.querySelector(selector);
+
+async function load(url) {
+  const options = { headers: { "X-Refresh": "1" }, signal: AbortSignal.timeout(35_000) };
+  const response = await fetch(url, options).catch(() => {
+    throw new Error("Cannot reach the console");
+  });
+  if (response.redirected) location.reload(); // the login has expired
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  if (!response.ok) throw new Error(page.querySelector("#problem")?.dataset.title ?? response.statusText);
+  return page;
+}
+
+async function poll(seconds, update) {
+  let busyMs = 0;
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, Math.max(seconds() * 1000, busyMs * IDLE_FACTOR)));
+    if (document.hidden) continue;
+    const started = performance.now();
+    try {
+      await update();
+      busyMs = Math.min(performance.now() - started, 2000);
+      find("#stale").hidden = true;
+    } catch (error) {
+      find("#stale").textContent = `${error.message}. The data below is out of date; retrying.`;
+      find("#stale").hidden = false;
+    }
+  }
+}
+
+async function refresh() {
+  const fresh = (await load(location.href)).querySelector("#live");
+  const shown = find("#live");
+  if (!fresh || !getSelection().isCollapsed || shown.matches(":active")) return;
+  const href = document.activeElement.href;
+  const sameLinks = (parent) => [...parent.querySelectorAll("a")].filter((link) => link.href === href);
+  const focused = sameLinks(shown).indexOf(document.activeElement);
+  shown.replaceWith(fresh);
+  sameLinks(fresh)[focused]?.focus({ preventScroll: true });
+}
+
+function startTail(tail) {
+  const body = tail.querySelector("tbody");
+  let [next, received, skipped, isPaused] = [tail.dataset.next, 0, 0, false];
+  find("#pause").addEventListener("click", () => {
+    isPaused = !isPaused;
+    find("#pause").textContent = isPaused ? "Resume" : "Pause";
+    find("#tail-state").textContent = isPaused ? "Paused" : "Live";
+    find("#tail-state").classList.toggle("good", !isPaused);
+  });
+  poll(() => 0.5, async () => {
+    const fresh = !isPaused && (await load(next)).querySelector("#tail");
+    if (!fresh || isPaused) return;
+    next = fresh.dataset.next;
+    received += Number(fresh.dataset.received);
+    skipped += Number(fresh.dataset.skipped);
+    body.prepend(...fresh.querySelectorAll("tbody tr"));
+    while (body.rows.length > MAX_TAIL_ROWS) body.deleteRow(-1);
+    const kept = body.rows.length === MAX_TAIL_ROWS ? ` · keeping the latest ${MAX_TAIL_ROWS} rows` : "";
+    find("#tail-counts").textContent = `${received.toLocaleString("en")} received · ${skipped.toLocaleString("en")} skipped${kept}`;
+  });
+}
+
+async function reloadOnRecovery() {
+  const response = await fetch(location.href, { method: "HEAD" });
+  if (response.status !== 503) location.reload();
+}
+
+export function startLiveUpdates() {
+  if (find("#live")) poll(() => Number(find("#live").dataset.refresh), refresh);
+  if (find("#tail")) startTail(find("#tail"));
+  if (find("[data-retry]")) poll(() => 2, reloadOnRecovery);
+}

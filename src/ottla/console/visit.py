@@ -1,0 +1,120 @@
+"""One request to a page: its parameters, its session and the ways to respond."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from ottla._version import __version__
+from ottla.console import formats
+from ottla.console.problems import Rejected
+from ottla.console.sessions import Session, Sessions
+from ottla.console.settings import ConsoleSettings
+
+MAX_FIELDS: Final = 50
+MAX_NOTICE: Final = 250
+INT32_MAX: Final = 2**31 - 1
+INT64_MAX: Final = 2**63 - 1
+
+
+def url(path: str, /, **query: object) -> str:
+    """Build a URL. Arbitrary names, such as group ids, belong in the query: browsers rewrite paths like `..`."""
+    text = urlencode({name: value for name, value in query.items() if value is not None}, safe=":")
+    return quote(path) + (f"?{text}" if text else "")
+
+
+def cookie_name(request: Request, purpose: str) -> str:
+    """Cookies ignore ports, so the name keeps two consoles on one host apart."""
+    return f"ottla_{purpose}_{request.scope['server'][1]}"
+
+
+def parse_integer(label: str, text: str, minimum: int = 0, maximum: int = INT32_MAX) -> int:
+    """Parse a whole number, with or without thousands separators. Raises `Rejected`."""
+    if re.fullmatch(r"\d{1,19}|\d{1,3}(,\d{3}){1,6}", text.strip()):
+        value = int(text.strip().replace(",", ""))
+        if minimum <= value <= maximum:
+            return value
+    raise Rejected(f"{label}: expected a whole number from {minimum} to {maximum:,}, got {text[:40]!r}")
+
+
+_TEMPLATES: Final = Environment(
+    loader=PackageLoader("ottla.console"),
+    autoescape=True,
+    undefined=StrictUndefined,
+    auto_reload=False,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_TEMPLATES.globals.update(url=url, version=__version__)
+_TEMPLATES.filters.update(number=formats.number, size=formats.size, duration=formats.duration, moment=formats.moment)
+
+
+class Visit:
+    """What a page function receives. Templates see it as `visit`."""
+
+    def __init__(
+        self, request: Request, settings: ConsoleSettings, sessions: Sessions, session: Session, now_ms: int
+    ) -> None:
+        self.request = request
+        self.settings = settings
+        self.sessions = sessions
+        self.session = session
+        self.admin = session.admin
+        self.now_ms = now_ms
+        self.path: str = request.scope["path"]
+        self.is_post = request.method == "POST"
+        self.can_write = not settings.is_read_only
+        self.needs_login = bool(settings.mechanisms) and session is sessions.anonymous
+        self.form: Mapping[str, str] = {}
+
+    async def read_form(self, max_bytes: int) -> None:
+        """Read a URL-encoded body. Raises `Rejected`."""
+        body = bytearray()
+        async for chunk in self.request.stream():
+            body += chunk
+            if len(body) > max_bytes:
+                raise Rejected(f"The form is larger than {formats.size(max_bytes)}.", 413)
+        try:
+            pairs = parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=MAX_FIELDS)
+        except ValueError as error:
+            raise Rejected(f"The form is malformed: {error}") from None
+        self.form = {name: value.replace("\r\n", "\n") for name, value in pairs}  # browsers send newlines as CRLF
+
+    def text(self, name: str, default: str = "") -> str:
+        """Return a parameter from the path, the form or the query."""
+        sources = (self.request.path_params, self.form, self.request.query_params)
+        return next((source[name] for source in sources if name in source), default)
+
+    def integer(self, name: str, minimum: int = 0, maximum: int = INT32_MAX) -> int | None:
+        """Return a numeric parameter, or None if it is empty. Raises `Rejected`."""
+        return parse_integer(name, self.text(name), minimum, maximum) if self.text(name).strip() else None
+
+    def link(self, **changes: object) -> str:
+        """Return this page's URL with changed query parameters; None removes one."""
+        return url(self.path, **{**self.request.query_params, **changes})
+
+    def render(self, template: str, status: int = 200, **values: object) -> Response:
+        """Render a template, with the notice of the preceding action if there is one."""
+        name = cookie_name(self.request, "notice")
+        notice = "" if "x-refresh" in self.request.headers else unquote(self.request.cookies.get(name, ""))
+        response = HTMLResponse(_TEMPLATES.get_template(template).render(values, visit=self, notice=notice), status)
+        if notice:
+            response.delete_cookie(name)
+        return response
+
+    def redirect(self, target: str, notice: str = "") -> Response:
+        """Continue at another page, which shows `notice` once."""
+        response = RedirectResponse(target, 303)
+        if notice:
+            self.set_cookie(response, "notice", quote(notice[:MAX_NOTICE], safe=""))
+        return response
+
+    def set_cookie(self, response: Response, purpose: str, value: str) -> None:
+        is_https = self.request.headers.get("origin", "").startswith("https:")  # also true behind a TLS proxy
+        response.set_cookie(cookie_name(self.request, purpose), value, httponly=True, samesite="lax", secure=is_https)

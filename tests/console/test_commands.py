@@ -1,0 +1,147 @@
+"""The HTTP side of `ottla serve --http` and `ottla console`. The browser tests are in tests/interop/console."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+
+from ottla.client.sync import Admin
+from ottla.console.app import ACTIONS, VIEWS
+from tests.support.process import command, refused
+from tests.support.web import FREE, OTTLA, csrf_token, request, serve_with_http, standalone_console
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with serve_with_http(tmp_path_factory.mktemp("data"), "--console-allow-host", "Kafka.example") as started:
+        with Admin(started.address) as admin:
+            admin.create_topic("1")
+        yield started
+
+
+def concrete(paths):
+    return [re.sub(r"\{\w+\}", "1", path) for path in paths]
+
+
+def test_metrics_and_health_accept_any_host_name(server):
+    assert request(server, "/healthz", Host="pod").text == "ok\n"
+    assert request(server, "/readyz", Host="pod").text == "ready\n"
+    metrics = request(server, "/metrics", Host="pod")
+    assert "version=0.0.4" in metrics.headers["Content-Type"]
+    assert "kafka_topic_partition_current_offset" in metrics.text
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [("localhost:1", 200), ("[::1]:1", 200), ("kafka.example", 200), ("localhost.example", 403), ("[", 403)],
+)
+def test_host_header_is_checked(server, host, status):
+    response = request(server, "/topics", Host=host)
+    assert response.status == status
+    assert "default-src 'none'" in response.headers["Content-Security-Policy"]
+
+
+def test_actions_need_the_token_and_the_same_origin(server):
+    token = csrf_token(server)
+    for path in concrete(ACTIONS):
+        assert request(server, path, {"csrf": "é"}).status == 403
+        for origin in ("null", "http://127.0.0.1:1"):
+            assert request(server, path, {"csrf": token}, Origin=origin).status == 403
+    request(server, f"/topics/1/delete?confirm=1&csrf={token}")
+    assert request(server, "/topics/1").status == 200
+    assert request(server, "/topics-create", {"csrf": token, "name": "new"}, Origin=server.url).status == 303
+
+
+@pytest.mark.parametrize("value", ["", "-1", "9" * 19, "9" * 5000, "%00%ff", "%C2%B2"], ids=lambda text: text[:20])
+def test_bad_parameters_are_not_server_errors(server, value):
+    names = ("page", "sort", "partition", "cursor", "from=time&at", "from=offset&at")
+    paths = [f"{path}?{name}={value}" for path in ("/topics/1", "/topics/1/tail", "/topics") for name in names]
+    paths += [f"{path}{value}" for path in ("/topics/", "/topics/1/records/0/", "/brokers/", "/groups/offsets?id=")]
+    assert [path for path in paths if request(server, path).status >= 500] == []
+
+
+def test_empty_forms_are_rejected(server):
+    form = {"csrf": csrf_token(server)}
+    assert [path for path in concrete(ACTIONS) if request(server, path, form).status not in (400, 404)] == []
+
+
+def test_read_only_console_refuses_every_action_and_stops_cleanly(server):
+    with standalone_console(server.address, "--read-only") as console:
+        assert "Produce record" not in request(console, "/topics/1").text
+        for path in concrete(ACTIONS):
+            assert "This console is read-only" in request(console, path).text
+        console.process.terminate()
+        assert console.process.wait(20) == 0
+
+
+def test_console_is_refused_off_loopback_without_a_login(tmp_path):
+    with serve_with_http(tmp_path, "--http", "0.0.0.0:0") as server:
+        assert [request(server, path).status for path in ("/", "/metrics", "/readyz")] == [403, 200, 200]
+        code, message = refused([*OTTLA, "console", "-b", server.address, "--listen", "0.0.0.0:0"])
+        assert code == 2
+        assert "--allow-anonymous" in message
+    flags = ("--http", "0.0.0.0:0", "--console-allow-anonymous", "--console", "read-only")
+    with serve_with_http(tmp_path, *flags) as server:
+        assert [request(server, path).status for path in ("/", "/topics-create")] == [200, 403]
+
+
+def test_console_reaches_a_broker_that_advertises_another_address(server, tmp_path):
+    with serve_with_http(tmp_path, settings={"advertised.listeners": f"PLAINTEXT://{server.address}"}) as mapped:
+        assert "No topics" in request(mapped, "/topics").text
+        assert str(tmp_path) in request(mapped, "/brokers").text
+
+
+def test_every_page_needs_a_login_if_there_is_a_sasl_listener(tmp_path):
+    settings = {
+        "listeners": f"SASL_PLAINTEXT://{FREE},PLAINTEXT://{FREE}",
+        "sasl.enabled.mechanisms": "SCRAM-SHA-256",
+        "ottla.scram.initial.users": "SCRAM-SHA-256=[name=ann,password=secret]",
+    }
+    with (
+        serve_with_http(tmp_path, settings=settings) as server,
+        standalone_console(server.address, "-X", "security.protocol=sasl_plaintext") as standalone,
+    ):
+        for console in (server, standalone):
+            for path in concrete([*VIEWS, *ACTIONS]):
+                assert request(console, path).headers["Location"].startswith("/login")
+            form = {"user": "ann", "password": "secret", "mechanism": "SCRAM-SHA-256"}
+            response = request(console, "/login?next=//other.example", form | {"csrf": csrf_token(console, "/login")})
+            assert response.headers["Location"] == "/"
+            cookie, _, attributes = response.headers["Set-Cookie"].partition(";")
+            assert "HttpOnly" in attributes
+            assert request(console, "/topics", Cookie=cookie).status == 200
+            request(console, "/logout", {"csrf": csrf_token(console, Cookie=cookie)}, Cookie=cookie)
+            assert request(console, "/topics", Cookie=cookie).status == 303
+
+
+def test_unusable_http_address_fails_before_data_is_touched(server, tmp_path):
+    for address, expected, text in (("9080", 2, "HOST:PORT"), (server.address, 1, "the port is in use")):
+        code, message = refused([*command(tmp_path / "data"), "--http", address])
+        assert (code, text in message) == (expected, True)
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
+def test_http_process_is_restarted_and_ends_with_the_broker(tmp_path, stop):
+    with serve_with_http(tmp_path) as server:
+        os.kill(int(subprocess.check_output(["pgrep", "-P", str(server.process.pid)])), signal.SIGKILL)
+        assert request(server, "/readyz").status == 200
+        server.process.send_signal(stop)
+        assert server.process.wait(20) == (0 if stop == signal.SIGTERM else -stop)
+        with pytest.raises(ConnectionError):
+            for _ in range(100):
+                request(server, "/healthz")
+                time.sleep(0.1)
+
+
+def test_nothing_is_imported_without_http(tmp_path):
+    arguments = [sys.executable, "-X", "importtime", *command(tmp_path / "data")[1:]]
+    with (tmp_path / "log").open("w") as log, subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=log) as broker:
+        line = broker.stdout.readline()
+        broker.kill()
+    assert line.startswith(b"ottla ready")
+    assert not re.search("ottla.console|starlette|uvicorn|jinja2|prometheus", (tmp_path / "log").read_text())

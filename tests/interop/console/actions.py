@@ -1,0 +1,27 @@
+"""Use pages by their visible labels."""
+
+
+def follow(page, name):
+    with page.expect_navigation():
+        page.get_by_role("link", name=name, exact=True).click()
+
+
+def submit(page, button, fields=None):
+    for label, value in (fields or {}).items():
+        field = page.get_by_label(label, exact=True)
+        if isinstance(value, bool):
+            field.set_checked(value)
+        elif field.evaluate("field => field.tagName") == "SELECT":
+            field.select_option(value)
+        else:
+            field.fill(value)
+    with page.expect_navigation():
+        page.get_by_role("button", name=button, exact=True).click()
+
+
+def column(page, number):
+    return page.locator(f"tbody td:nth-child({number})")
+
+
+def row(page, text):
+    return page.locator("tbody tr", has_text=text)

@@ -1,0 +1,54 @@
+"""Chromium, and the consoles that it visits. CHROMIUM names the browser if it is not `chromium` on PATH."""
+
+import os
+import shutil
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from ottla.client.sync import Admin
+from tests.support.web import serve_with_http, standalone_console
+
+TIMEOUT_MS = 30_000
+
+
+@pytest.fixture(scope="module")  # Playwright occupies the thread's event loop, which other modules need
+def browser():
+    executable = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+    assert executable, "install Chromium, or set CHROMIUM"
+    expect.set_options(timeout=TIMEOUT_MS)
+    with sync_playwright() as playwright:
+        flags = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
+        yield playwright.chromium.launch(executable_path=executable, args=flags)
+
+
+@pytest.fixture
+def page(browser):
+    """A page that fails the test on a script error, a policy violation or an internal server error."""
+    faults = []
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(error.message))
+        page.on("console", lambda line: "Content Security Policy" in line.text and faults.append(line.text))
+        page.on("response", lambda response: response.status == 500 and faults.append(response.url))
+        yield page
+    assert faults == []
+
+
+@pytest.fixture(scope="module")
+def console(request, tmp_path_factory):
+    """Ottla's own console, or `ottla console` for the suite's broker if that is another."""
+    if os.environ.get("OTTLA_INTEROP_BROKER", "ottla") == "ottla":
+        with serve_with_http(tmp_path_factory.mktemp("data")) as server:
+            yield server
+    else:
+        address = request.getfixturevalue("broker").address
+        with standalone_console(address, "-X", "default.api.timeout.ms=20000") as server:
+            server.address = address
+            yield server
+
+
+@pytest.fixture
+def admin(console):
+    with Admin(console.address) as admin:
+        yield admin
