@@ -28,7 +28,6 @@ TIMEOUT_SECONDS: Final = 10.0
 DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
     **TEST_SETTINGS,
     # Groups form and rebalance quickly.
-    "group.initial.rebalance.delay.ms": 0,
     "group.streams.initial.rebalance.delay.ms": 0,
     **{
         f"group.{kind}.{name}.interval.ms": milliseconds

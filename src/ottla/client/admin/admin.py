@@ -23,6 +23,7 @@ from ottla.client.admin.configs import (
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
+from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
@@ -283,6 +284,7 @@ class Admin:
         Returns:
             Each topic's error, or None.
         """
+        reject_string("names", names)
         request = DeleteTopicsRequest(
             topics=[DeleteTopicState(name=name) for name in names],
             topic_names=list(names),
@@ -362,6 +364,7 @@ class Admin:
         Returns:
             Each topic's metadata or error.
         """
+        reject_string("names", names)
         response = await self._cluster.ask_metadata(names)
         self._cluster.update(response)
         return {
@@ -438,6 +441,7 @@ class Admin:
         Returns:
             Each resource's settings by name, or its error.
         """
+        reject_string("names", names)
         results: dict[ConfigResource, dict[str, ConfigEntry] | KafkaError] = {}
         for node_id, group in _by_broker(resources).items():
             request = DescribeConfigsRequest(
