@@ -12,6 +12,9 @@ from typing import Final
 NONE: Final = 0
 """The code for success, which has no exception."""
 
+_MAX_MESSAGE_CHARACTERS: Final = 8_000
+"""A message may quote a request's ids, but must fit in a protocol string of 32,767 bytes."""
+
 
 class KafkaError(Exception):
     """Base class of all errors in Kafka's protocol.
@@ -30,6 +33,8 @@ class KafkaError(Exception):
     sentence: str
 
     def __init__(self, message: str | None = None) -> None:
+        if isinstance(message, str) and len(message) > _MAX_MESSAGE_CHARACTERS:
+            message = message[:_MAX_MESSAGE_CHARACTERS] + "..."
         super().__init__(message)
         self.message = message
 

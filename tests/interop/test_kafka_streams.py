@@ -165,7 +165,7 @@ def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[...,
 def test_the_streams_protocol_counts_exactly_once_through_failovers(broker, start_streams, counts):
     def has_tasks(*expected):
         with sync.Admin(broker.address) as admin:
-            group = admin.groups.describe([APPLICATION])[APPLICATION]
+            group = admin.call(lambda it: it.groups.describe([APPLICATION]))[APPLICATION]
         members = [] if isinstance(group, KafkaError) else group.members
         return sorted((len(one.active_tasks), len(one.standby_tasks)) for one in members) == list(expected)
 

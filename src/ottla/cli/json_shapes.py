@@ -131,6 +131,8 @@ SHAPES: Final[dict[str, Shape]] = {
                 "protocol": "text",
                 "assignment": [PLACE],
                 "target": [PLACE],
+                "active_tasks": ["text"],
+                "standby_tasks": ["text"],
             }
         ],
     },

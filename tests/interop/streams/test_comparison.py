@@ -134,4 +134,4 @@ def test_responses_are_kafkas(addresses, scenario, seed):
 
     ours, kafkas = (asyncio.run(transcript(address)) for address in addresses)
     for number, (actual, expected) in enumerate(zip(ours, kafkas, strict=True)):
-        assert actual == expected, f"step {number}"
+        assert actual == expected, f"step {number}\nOttla: {actual}\nKafka: {expected}"

@@ -106,9 +106,9 @@ def test_kafka_streams_groups_lists_describes_resets_and_deletes(start_broker, t
         assert "Stable" in tool("--describe --group g --state")
         run(broker, leave)
         tool("--reset-offsets --group g --input-topic t --to-offset 2 --execute")
-        assert [one.offset for one in admin.groups.committed("g").values()] == [2]
+        assert [one.offset for one in admin.call(lambda it: it.groups.committed("g")).values()] == [2]
         tool("--delete-offsets --group g --input-topic t")
-        assert admin.groups.committed("g") == {}
+        assert admin.call(lambda it: it.groups.committed("g")) == {}
         tool("--delete --group g --delete-all-internal-topics")
-        assert admin.groups.list_groups() == []
+        assert admin.call(lambda it: it.groups.list_groups()) == []
         assert not any("changelog" in line for line in tools.run("kafka-topics", "--list"))

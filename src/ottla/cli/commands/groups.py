@@ -282,6 +282,8 @@ def _member_json(member: MemberDescription, group: GroupDescription) -> dict[str
         "protocol": "classic" if member.speaks_classic else group.group_type,
         "assignment": _partitions_json(member.assignment),
         "target": _partitions_json(member.target),
+        "active_tasks": list(member.active_tasks or ()),
+        "standby_tasks": list(member.standby_tasks or ()),
     }
 
 

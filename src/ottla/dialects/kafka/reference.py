@@ -32,24 +32,10 @@ SERVED: Final = """\
 |--:|---|---|---|---|---|
 """
 
-NOT_SERVED: Final = """\
-
-## Not supported
-
-Kafka 4.4 also has these APIs on its broker listener. Ottla does not advertise them, so a client that needs one fails
-with a clear error. Their messages are declared in `src/ottla/protocol/messages/`.
-
-| key | API | versions |
-|--:|---|---|
-"""
-
 
 def apis_page() -> str:
     """Return `apis.md`."""
-    routes = Router().served()
-    served = "".join(_served_lines(routes))
-    others = "".join(f"| {key} | {api.name} | {_range(api.announced)} |\n" for key, api in _others(routes))
-    return HEAD + SERVED + served + (NOT_SERVED + others if others else "")
+    return HEAD + SERVED + "".join(_served_lines(Router().served()))
 
 
 def _served_lines(routes: dict[int, Route]) -> Iterator[str]:
@@ -62,10 +48,6 @@ def _served_lines(routes: dict[int, Route]) -> Iterator[str]:
 
 def _permissions(key: int) -> str:
     return ", ".join(f"{one.operation.name} on {one.resource.name.lower()}" for one in PERMISSIONS[key])
-
-
-def _others(routes: dict[int, Route]) -> Iterator[tuple[int, Api]]:
-    return ((key, api) for key, api in sorted(API.items()) if key not in routes)
 
 
 def _range(versions: tuple[int, int]) -> str:

@@ -98,7 +98,7 @@ async def test_rejected_heartbeats_change_nothing(room):
     before = await describe(room)
     for fields, error in [
         ({"member_epoch": 9}, FencedMemberEpoch),
-        ({"member_id": "b"}, UnknownMemberId),
+        ({"member_id": "b" * 32_767}, UnknownMemberId),
         ({"member_id": "b", "member_epoch": -1}, UnknownMemberId),
         ({"member_id": "b", "member_epoch": 0, **NO_TASKS}, GroupMaxSizeReached),
         ({"member_epoch": 0}, InvalidRequest),
@@ -258,3 +258,5 @@ async def test_the_command_line_shows_tasks_partitions_and_lag(room):
     owners = [(row["topic"], row["partition"], row["member_id"]) for row in group["partitions"]]
     assert owners == [("short", 0, "a"), ("t", 0, "a"), ("t", 1, "b")]
     assert (await ottla("members", "g")).split()[-3:] == ["t-1", "0_1", "0_0"]
+    first = json.loads(await ottla("members", "g", "--json"))["members"][0]
+    assert (first["active_tasks"], first["standby_tasks"]) == (["0_0"], ["0_1"])

@@ -20,7 +20,10 @@ class HostedPartitions(NamedTuple):
 
 def hosted_partitions(group: StreamsGroup, topics: GroupTopics) -> list[HostedPartitions]:
     """Return an entry for each member that has an endpoint."""
-    inputs = {key: topics.find(names) for key, names in group.topology.inputs.items()}
+    inputs = {
+        key: sorted(topics.find(names), key=lambda topic: -len(topic.partitions))
+        for key, names in group.topology.inputs.items()
+    }
     entries = []
     for member in group.members.values():
         if member.endpoint is None:
@@ -29,7 +32,8 @@ def hosted_partitions(group: StreamsGroup, topics: GroupTopics) -> list[HostedPa
         for task in sorted(member.assigned):
             partitions = entry.active if task.role is Role.ACTIVE else entry.standby
             for topic in inputs.get(task.subtopology_id, ()):
-                if task.partition < len(topic.partitions):
-                    partitions.setdefault(topic.name, []).append(task.partition)
+                if task.partition >= len(topic.partitions):
+                    break
+                partitions.setdefault(topic.name, []).append(task.partition)
         entries.append(entry)
     return entries

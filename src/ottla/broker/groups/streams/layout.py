@@ -17,7 +17,7 @@ from ottla.errors import StreamsInvalidTopology
 from ottla.protocol.internal.streams_group_records import Subtopology, TopicInfo
 from ottla.records.hashing import java_string_hash
 
-MAX_TASKS: Final = 100_000
+MAX_TASKS: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +59,8 @@ class _Planner:
         self._fixed = {name for name, count in self._repartitioned.items() if count != DERIVED}
         self._planned = {name: self._repartitioned[name] for name in self._fixed}
         self._counts = ChainMap(self._existing, self._planned)
+        self._fixed_examples = set({self._counts[name]: name for name in self._fixed}.values())
+        """One topic for each distinct explicit count."""
 
     def plan(self) -> Layout:
         self._propagate()
@@ -102,7 +104,7 @@ class _Planner:
         if not names:
             return
         sources = names.difference(self._repartitioned)
-        deciding = sources | (names & self._fixed) if sources else self._fixed
+        deciding = sources | (names & self._fixed) if sources else self._fixed_examples
         if len({self._counts[name] for name in deciding}) > 1:
             found = summarize(f"{name} has {self._counts[name]}" for name in deciding)
             raise _PartitionCountError(f"Copartitioned topics must have equal partition counts, but {found}.")
