@@ -168,10 +168,6 @@ def test_what_has_settings_of_its_own() -> None:
 REFUSED = {
     ApiKey.ADD_RAFT_VOTER,
     ApiKey.REMOVE_RAFT_VOTER,
-    ApiKey.CREATE_DELEGATION_TOKEN,
-    ApiKey.RENEW_DELEGATION_TOKEN,
-    ApiKey.EXPIRE_DELEGATION_TOKEN,
-    ApiKey.DESCRIBE_DELEGATION_TOKEN,
     ApiKey.UNREGISTER_CONTROLLER,
 }
 """Served with nothing but the reason why not."""
@@ -181,6 +177,8 @@ OTHERS = {
     ApiKey.DESCRIBE_TOPIC_PARTITIONS,  # Metadata tells the same
     ApiKey.GET_TELEMETRY_SUBSCRIPTIONS,
     ApiKey.PUSH_TELEMETRY,
+    ApiKey.STREAMS_GROUP_HEARTBEAT,  # sent by Kafka Streams applications
+    ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE,
     *(key for key in ApiKey if "SHARE_GROUP_STATE" in key.name),  # between brokers
 }
 
