@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, Self, cast
 
 from ottla.protocol.apis import API
@@ -77,7 +77,7 @@ def fetch_request(offsets: Mapping[str, Mapping[int, int]], **fields: int) -> Fe
     return FetchRequest(topics=topics, min_bytes=1, **fields)
 
 
-def produce_request(topic: str, partitions: range, ahead_ms: int = 0, **batch_fields: Any) -> ProduceRequest:
+def produce_request(topic: str, partitions: Iterable[int], ahead_ms: int = 0, **batch_fields: Any) -> ProduceRequest:
     """Return an acks=all request with one record of 100 bytes for each partition, dated `ahead_ms` from now."""
     builder = BatchBuilder(**batch_fields)
     builder.append(int(time.time() * 1000) + ahead_ms, None, bytes(100))

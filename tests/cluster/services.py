@@ -134,7 +134,7 @@ class SeaweedFS(Service):
 
     def __init__(self):
         super().__init__()
-        self._ports = free_ports(len(self._PORTS))
+        self.metrics_port, *self._ports = free_ports(1 + len(self._PORTS))
         self.port = self._ports[0]
         self.endpoint = f"http://127.0.0.1:{self.port}"
         self.environment = {
@@ -156,6 +156,8 @@ class SeaweedFS(Service):
             "dir": self.directory,
             "ip": "127.0.0.1",
             "ip.bind": "127.0.0.1",
+            "metricsIp": "127.0.0.1",
+            "metricsPort": self.metrics_port,
             "master.telemetry": "false",
             "master.peers": "none",
             "master.volumeSizeLimitMB": 1024,

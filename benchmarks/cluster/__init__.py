@@ -1,0 +1,1 @@
+"""The benchmark of three brokers on PostgreSQL and SeaweedFS; see `__main__`."""

@@ -1,0 +1,89 @@
+"""The three tables of docs/cluster.md: measurements, targets, and the calculation for 100 brokers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from benchmarks.report import format_table
+from ottla.cluster.data.committer import INLINE_BYTES_PER_SECOND
+
+Figures = dict[str, float]
+
+ROWS: Final = {
+    "small_p50": "Produce 100 B, median, ms",
+    "small_p99": "Produce 100 B, p99, ms",
+    "bare_commit": "Bare PostgreSQL commit, median, ms",
+    "small_cpu": "Produce 100 B, CPU of the brokers, ms",
+    "commit_cpu": "Produce 100 B, CPU of PostgreSQL, ms",
+    "bulk": "Bulk produce, MB/s",
+    "raw_put": "Raw PUTs to the store, MB/s",
+    "bulk_cpu": "Bulk produce, CPU of the brokers, s/GB",
+    "store_cpu": "Bulk produce, CPU of the store, s/GB",
+    "amplification": "Bulk produce, bytes uploaded per byte",
+    "bulk_puts": "Bulk produce, PUTs per GB",
+    **{
+        f"{name}_{count}": f"10 MB/s to {count:,} partitions, {unit}"
+        for name, unit in (("latency", "median, ms"), ("commits", "commits/s"), ("puts", "PUTs/s"))
+        for count in (10, 1000)
+    },
+    "tail_gets": "GETs to read those records",
+    "handover": "Handover (SIGTERM), 1,000 partitions, s",
+    "failover": "Failover (kill -9), 1,000 partitions, s",
+    "memory": "Peak memory of the largest broker, MB",
+}
+BROKERS: Final = 100
+DATABASE_CORES: Final = 32
+DATABASE_WAL_MB: Final = 250
+STORE_PUTS: Final = 3500
+
+
+def measurements(systems: Mapping[str, Figures]) -> str:
+    return format_table(
+        {name: {ROWS[key]: [found[key]] for key in ROWS if key in found} for name, found in systems.items()}
+    )
+
+
+def targets(ours: Figures) -> str:
+    """Judge each target with a tolerance of 10% for noise."""
+    share = ours["bulk"] / ours["raw_put"]
+    rows = [("Bulk produce ÷ raw PUTs", "≥ 0.7", f"{share:.2f}", _verdict(0.7, share))]
+    for name, value, limit in (
+        ("Small produce ÷ bare commit", ours["small_p50"] / ours["bare_commit"], 3),
+        ("GETs for tail reads", ours["tail_gets"], 0),
+        ("Commits/s, 1,000 ÷ 10 partitions", ours["commits_1000"] / ours["commits_10"], 1),
+        ("PUTs/s, 1,000 ÷ 10 partitions", ours["puts_1000"] / ours["puts_10"], 1),
+        ("Handover, s", ours["handover"], 2),
+        ("Failover, s", ours["failover"], 15),
+        ("Memory, MB", ours["memory"], 400),
+    ):
+        rows.append((name, f"≤ {limit}", f"{value:.3g}", _verdict(value, limit)))
+    return _table(("", "Target", "Measured", "Result"), rows)
+
+
+def hundred_brokers(ours: Figures) -> str:
+    inline_mb = INLINE_BYTES_PER_SECOND / 1e6 * ours["wal_per_inline_byte"]
+    busy = f"Database cores, {ours['commit_rate']:,.0f} small commits/s per broker"
+    demands = (
+        ("Database connections", ours["connections"], 1000),
+        ("Database cores, idle", ours["idle_cores"], DATABASE_CORES),
+        (busy, ours["commit_rate"] * ours["commit_cpu"] / 1000, DATABASE_CORES),
+        ("Database WAL at that commit rate, MB/s", ours["small_wal_mb"], DATABASE_WAL_MB),
+        ("Database WAL at the full inline budget, MB/s", inline_mb, DATABASE_WAL_MB),
+        ("PUTs/s at 3.3 MB/s per broker", ours["puts_1000"] / 3, STORE_PUTS),
+        ("PUTs/s at 100 MB/s per broker", ours["bulk_puts"] / 10, STORE_PUTS),
+    )
+    rows = (
+        (name, f"{one:.3g}", f"{one * BROKERS:,.1f}", f"{capacity:,}", f"{capacity / one:,.0f}" if one > 0 else "–")
+        for name, one, capacity in demands
+    )
+    return _table(("Resource", "One broker", f"{BROKERS} brokers", "Assumed capacity", "Brokers at capacity"), rows)
+
+
+def _verdict(value: float, limit: float) -> str:
+    return "met" if value <= limit else "within 10%" if value <= limit * 1.1 else "**missed**"
+
+
+def _table(headings: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    rule = ("---", *["--:"] * (len(headings) - 1))
+    return "\n".join(f"| {' | '.join(row)} |" for row in (headings, rule, *rows))
