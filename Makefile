@@ -38,11 +38,12 @@ FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 MINUTES ?= 10
 SERVE ?=
+PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve build test test-compiled test-pure test-install test-cluster clients interop suites fuzz lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -72,6 +73,9 @@ build: $(BUILT) ## build the wheel and install it as .venv/bin/ottla
 
 serve: $(BUILT) ## start a broker on localhost:9092, with its console on localhost:9080 and its data in ./ottla-data
 	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(SERVE)
+
+cluster: $(INSTALLED) $(SEAWEEDFS) ## start PostgreSQL, SeaweedFS and three brokers from localhost:9092 (PORT), with temporary data
+	@$(BIN)/python -m tests.cluster.local --port $(PORT)
 
 test: $(INSTALLED) ## run the unit tests on the installed build; needs only Python
 	@$(PYTEST)

@@ -120,8 +120,9 @@ def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_setting
 
     async def verify_kafka():
         async with room_at(kafka.address) as room, asyncio.timeout(60):
-            while (await room.fetch("empty", 0)).error_code:
-                await asyncio.sleep(0.2)
+            for (_, topic, _, number), (start, *_) in expected.items():
+                while (await room.fetch(topic, start, partition=number)).error_code:
+                    await asyncio.sleep(0.2)
             await verify(room)
 
     expected = serve(tmp_path / "cache", write, cluster_settings)
