@@ -11,9 +11,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import count, cycle, islice
 from multiprocessing.connection import Connection as Pipe
+from random import Random
 from typing import Final
 
-from benchmarks.rounds import Load, Run, Sample, repeat
+from benchmarks.rounds import STALL_SECONDS, Load, Run, Sample, repeat
 from benchmarks.target import LoadFailed, Target
 from benchmarks.wire import Connection, Frame, check_produced, fetch_request, produce_request
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
@@ -72,7 +73,9 @@ def _connections(size: int, target: Target) -> Iterator[Run]:
 
 
 def _topics(target: Target, size: int) -> list[str]:
-    return [target.create_topic(f"growth-{number}", TOPIC_PARTITIONS) for number in range(size // TOPIC_PARTITIONS)]
+    # Numbered names would collide in Kafka's partition hash tables.
+    names = [f"growth-{Random(number).getrandbits(32):08x}" for number in range(size // TOPIC_PARTITIONS)]
+    return [target.create_topic(name, TOPIC_PARTITIONS) for name in names]
 
 
 def _end_offsets(connection: Connection, topics: list[str]) -> dict[str, dict[int, int]]:
@@ -88,7 +91,7 @@ def _session_tail(size: int, target: Target) -> Iterator[Run]:
     """Send one record at a time to a fetch session that waits on all partitions."""
     topics = _topics(target, size)
     records = cycle([Frame(produce_request(topics[0], range(n, n + 1)), VERSION) for n in range(ACTIVE)])
-    with Connection(target.address) as producer, Connection(target.address) as consumer:
+    with Connection(target.address) as producer, Connection(target.address, STALL_SECONDS) as consumer:
         session_id = consumer.call(fetch_request(_end_offsets(consumer, topics), session_epoch=0), VERSION).session_id
         epochs = count(1)
         moved: dict[str, dict[int, int]] = {}

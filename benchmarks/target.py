@@ -18,7 +18,7 @@ from benchmarks.wire import TIMEOUT_S, Connection, fetch_request
 from ottla.errors import TopicAlreadyExists
 from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 
-READY_TIMEOUT_S: Final = 60
+READY_TIMEOUT_S: Final = 150
 
 
 class LoadFailed(Exception):
