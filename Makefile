@@ -150,7 +150,8 @@ clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACT
 interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
 	@echo "ottla: our client and command line on Apache Kafka"
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py \
+		tests/interop/console/test_main_flows.py
 
 test-cluster: $(INSTALLED) clients ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster

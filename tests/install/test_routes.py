@@ -2,12 +2,15 @@
 
 import shutil
 import sys
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import Consumer, Producer
 
+from benchmarks.processes import find_free_port
 from tests.install.shell import environment, serving, shell
 from tests.support.pages import ROOT
+from tests.support.web import request
 
 PYTHON = sys.executable
 UV = f"{PYTHON} -m uv --quiet"
@@ -31,7 +34,8 @@ def assert_works(run, directory, build):
     assert "127.0.0.1:" in run("ottla run -- printenv KAFKA_BOOTSTRAP_SERVERS")
     assert "ottla.testing.plugin" in run("grep -A1 pytest11 venv/lib/*/site-packages/ottla-*/entry_points.txt")
     words = [directory / "venv/bin/ottla", "serve", "--data", directory / "data", "--listen", "127.0.0.1:0"]
-    with serving(words, environment()) as address:
+    http = f"127.0.0.1:{find_free_port()}"
+    with serving([*words, "--http", http], environment()) as address:
         run(f"ottla ready -b {address} --timeout 60")
         for topic, sent in zip(CODECS, reversed(CODECS), strict=True):
             run(f"ottla topics create {topic} -c compression.type={topic} -b {address}")
@@ -53,6 +57,8 @@ def assert_works(run, directory, build):
         consumer.close()
         assert sorted(values) == sorted([VALUE, "last"] * len(CODECS))
         assert "zstd" in run(f"ottla topics list -b {address}")
+        for path in ("/", "/topics/zstd", "/static/console.css", "/metrics"):
+            assert request(SimpleNamespace(url=http), path).status == 200
 
 
 def test_pip_installs_the_compiled_build_from_a_git_url(run, tmp_path):

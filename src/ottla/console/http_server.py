@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import socket
 from contextlib import AbstractContextManager, nullcontext
@@ -19,6 +20,7 @@ class _Server(uvicorn.Server):
 
 async def serve_http(app: ASGIApp, listener: socket.socket) -> None:
     """Serve until cancelled, then give running requests a second to finish."""
+    gc.set_threshold(20_000)  # pages allocate several objects per partition, and almost no cycles
     logging.getLogger("uvicorn").setLevel(logging.ERROR)
     config = uvicorn.Config(
         app,

@@ -1,0 +1,161 @@
+"""Measure console pages and scrapes on a broker with 10,000 partitions and 1,000 lagging groups.
+
+The targets: each takes under a second, and delays no other client by more than 50 ms.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import html
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Final
+
+from benchmarks.processes import Running, find_free_port, running
+from benchmarks.report import Sheet, describe_machine, progress, write_into
+from benchmarks.wire import Connection, Frame, fetch_request
+from ottla.client import Admin, OffsetAndMetadata, Producer, TopicPartition
+from ottla.client.admin.admin import NewTopic
+
+OTTLA: Final = [sys.executable, "-m", "ottla.cli.main"]
+TOPICS: Final = 1000
+PARTITIONS: Final = 10
+ROUNDS: Final = 3
+TAIL_RECORDS: Final = 1_000_000
+PAGES: Final = {
+    "Later scrapes": "/metrics",
+    "Overview": "/",
+    "Topics": "/topics",
+    "Topics by size": "/topics?sort=-size",
+    "Records": "/topics/t0",
+    "Groups by lag": "/groups?sort=-lag",
+    "One group": "/groups/offsets?id=t0",
+    "Brokers": "/brokers",
+}
+
+
+def get(port: int, path: str) -> bytes:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("GET", path)
+        response = connection.getresponse()
+        if response.status != 200:
+            raise ConnectionError(f"{path}: status {response.status}")
+        return response.read()
+
+
+def wait_until_ready(port: int) -> None:
+    for _ in range(300):
+        with suppress(ConnectionError):
+            get(port, "/static/logo.svg")  # also loads the console
+            return
+        time.sleep(0.1)
+    raise TimeoutError("the broker did not start")
+
+
+async def populate(address: str) -> None:
+    """Give each topic a group of the same name that lags in every partition."""
+    async with Admin(address) as admin, Producer(address) as producer:
+
+        async def fill(name: str) -> None:
+            partitions = [TopicPartition(name, number) for number in range(PARTITIONS)]
+            for partition in partitions * 2:
+                await producer.send(name, b"x" * 100, partition=partition.partition)
+            errors = await admin.groups.commit(name, dict.fromkeys(partitions, OffsetAndMetadata(1)))
+            assert not any(errors.values()), errors
+
+        for first in range(0, TOPICS, 50):
+            names = [f"t{number}" for number in range(first, first + 50)]
+            await admin.create_topics([NewTopic(name, PARTITIONS) for name in names])
+            await asyncio.gather(*map(fill, names))
+            await producer.flush()
+
+
+def measure(sheet: Sheet, row: str, server: Running, address: str, work: Callable[[], object]) -> None:
+    """Run `work` while a client fetches every 2 ms."""
+    probe, longest, busiest = Frame(fetch_request({"t1": {0: 0}}), 11), 0.0, 0.0
+    broker_cpu = partial(time.clock_gettime, ~server.process.pid << 3 | 2)  # clock_getcpuclockid(3)
+    with Connection(address) as connection, ThreadPoolExecutor(1) as pool:
+        started, cpu = time.perf_counter(), server.cpu_seconds()
+        task = pool.submit(work)
+        while not task.done():
+            sent, used = time.perf_counter(), broker_cpu()
+            connection.send(probe)
+            connection.receive()
+            longest = max(longest, time.perf_counter() - sent)
+            busiest = max(busiest, broker_cpu() - used)
+            time.sleep(0.002)
+        task.result()
+    sheet.put("Time, ms", row, (time.perf_counter() - started) * 1000)
+    sheet.put("CPU, ms", row, (server.cpu_seconds() - cpu) * 1000)
+    sheet.put("Longest fetch, ms", row, longest * 1000)
+    sheet.put("Most broker CPU during a fetch, ms", row, busiest * 1000)
+
+
+async def flood(address: str) -> None:
+    async with Producer(address) as producer:
+        for _ in range(TAIL_RECORDS):
+            await producer.send("t0", b"x" * 100)
+
+
+def measure_tail(server: Running, address: str, port: int) -> str:
+    def memory_mb() -> float:
+        return int(Path(f"/proc/{server.family[-1]}/status").read_text().partition("VmRSS:")[2].split()[0]) / 1024
+
+    def poll(path: str) -> dict[str, str]:
+        return dict(re.findall(r'data-(\w+)="(.*?)"', get(port, html.unescape(path)).decode()))
+
+    polls, memory, is_done = [poll("/topics/t0/tail")], [memory_mb()], False
+    with ThreadPoolExecutor(1) as pool:
+        producing = pool.submit(asyncio.run, flood(address))
+        while not is_done:
+            time.sleep(0.5)
+            is_done = producing.done()
+            polls.append(poll(polls[-1]["next"]))
+            memory.append(memory_mb())
+        producing.result()
+    shown, skipped = (sum(int(one[name]) for one in polls) for name in ("received", "skipped"))
+    return (
+        f"A live tail of {TAIL_RECORDS:,} records showed {shown:,} and reported {skipped:,} as skipped. "
+        f"The HTTP process used {memory[0]:.0f} MB before it and at most {max(memory):.0f} MB during it."
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    page = parser.parse_args().write
+    sheet, port = Sheet(), find_free_port(2)
+    address = f"127.0.0.1:{port + 1}"
+    flags = ["--listen", address, "--http", f"127.0.0.1:{port}", "-o", "ottla.flush.policy=os"]
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-console-") as scratch,
+        running([*OTTLA, "serve", "--data", f"{scratch}/data", *flags], Path(scratch, "log")) as server,
+    ):
+        wait_until_ready(port)
+        progress("creating topics and groups")
+        asyncio.run(populate(address))
+        measure(sheet, "First scrape", server, address, partial(get, port, "/metrics"))
+        for _ in range(ROUNDS):
+            measure(sheet, "An idle second", server, address, partial(time.sleep, 1))
+            for row, path in PAGES.items():
+                measure(sheet, row, server, address, partial(get, port, path))
+        sheet.note(measure_tail(server, address, port))
+        server.kill()
+    text = f"{sheet.format()}\n* Measured on {describe_machine()}, at load average {os.getloadavg()[0]:.1f}."
+    print(text)
+    if page is not None:
+        write_into(page, text, "benchmark")
+
+
+if __name__ == "__main__":
+    main()
