@@ -11,11 +11,15 @@ from tests.interop.console.actions import column, follow, row, submit
 from tests.support.web import serve_with_http, standalone_console
 
 
+def client_settings(server, properties):
+    return ClientProperties(properties, {"bootstrap.servers": server.address}).cluster_settings()
+
+
 def test_logins_acls_and_failed_requests(page, tmp_path):
     setup = create_setup(tmp_path / "keys", port=0, password="secret")
     as_ann = setup.librdkafka | {"sasl.username": "ann", "sasl.password": "hidden-password", "client.id": "<b>stuck"}
     with serve_with_http(tmp_path / "data", settings=setup.server) as server, page.context.browser.new_page() as ann:
-        with Admin(server.address, cluster=ClientProperties(setup.client).cluster_settings()) as admin:
+        with Admin(server.address, cluster=client_settings(server, setup.client)) as admin:
             admin.create_topic("public")
             admin.create_topic("private")
         page.goto(f"{server.url}/users/set")
@@ -36,7 +40,7 @@ def test_logins_acls_and_failed_requests(page, tmp_path):
         expect(ann.get_by_role("alert")).to_contain_text("No access")
 
         follow(page, "Clients")
-        with Producer(server.address, cluster=ClientProperties(as_ann).cluster_settings()) as producer:
+        with Producer(server.address, cluster=client_settings(server, as_ann)) as producer:
             with pytest.raises(TopicAuthorizationFailed):
                 producer.send("private", b"hidden-payload")
             expect(row(page, "<b>stuck").first).to_contain_text("User:ann")
