@@ -83,6 +83,17 @@ async def outcome(call):
         return type(error).__name__
 
 
+async def comparable_beat(member, fields):
+    """Send a heartbeat, avoiding the two cases of joining that docs/differences.md lists."""
+    is_joining = fields.get("member_epoch", member.epoch) == 0
+    if is_joining:
+        fields = fields | {"task_end_offsets": None, "shutdown_application": False}
+    response = await member.beat(**fields)
+    if is_joining and member.identity["instance_id"]:
+        response.status = [one for one in response.status if one.status_code != StatusCode.SHUTDOWN_APPLICATION]
+    return response
+
+
 async def membership(room, rng, group):
     """Two members, in one process or two, send valid and invalid requests in any order."""
     members = [
@@ -98,7 +109,7 @@ async def membership(room, rng, group):
             yield await outcome(room.ask(DeleteGroupsRequest(groups_names=[group]), 2))
         else:
             fields = {"member_epoch": epoch} if chance < 0.3 else rng.choice(VARIATIONS) if chance < 0.6 else {}
-            yield member.identity, fields, await outcome(member.beat(**fields))
+            yield member.identity, fields, await outcome(comparable_beat(member, fields))
         described = await outcome(describe(room, group))
         yield described if isinstance(described, str) else described | {"topology": None}
 

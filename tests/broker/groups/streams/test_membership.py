@@ -122,9 +122,9 @@ async def test_a_static_member_restarts_without_a_rebalance(room):
     old, new = await first_member(room, instance_id="i"), Member(room, "new", instance_id="i", process_id="a")
     epoch = old.epoch
     assert (await new.send()).error_code == UnreleasedInstanceId.code
-    await old.send(member_epoch=-2)
+    await old.send(member_epoch=-2, shutdown_application=True)
     await new.beat(user_endpoint=Endpoint(host="other", port=1))
-    assert (new.epoch, new.active) == (epoch, BOTH)
+    assert (new.epoch, new.active, new.statuses) == (epoch, BOTH, {})
     assert (await old.send()).error_code == FencedInstanceId.code
 
 
