@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 
@@ -29,6 +30,18 @@ async def test_one_commit_and_one_object_cover_all_partitions(cluster):
     await successor.lead(*partitions)
     assert [await successor.values(partition) for partition in partitions] == [[b"small", b"x" * 5000]] * 200
     assert successor.store.requests == {"get": 1}
+
+
+@on_loop
+async def test_a_request_that_spans_time_slices_gets_one_commit(cluster):
+    partitions = [TopicPartition("t", number) for number in range(200)]
+    node, tickets = await cluster.start(*partitions), []
+    for first in range(0, 200, 40):
+        tickets += [node.append(b"small", partition) for partition in partitions[first : first + 40]]
+        await asyncio.sleep(0)
+    for ticket in tickets:
+        await durable(ticket)
+    assert node.log.confirmed_seq == 1
 
 
 @on_loop

@@ -26,6 +26,8 @@ OBJECT_BYTES: Final = 8 << 20
 IDLE_OBJECT_BYTES: Final = 2 << 20
 """Enough for an upload while no other is running. One producer's requests in flight rarely fill a whole object."""
 LINGER_SECONDS: Final = 0.1
+BURST_PARTITIONS: Final = 16
+BURST_SECONDS: Final = 0.001
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
 UPLOAD_TIMEOUT_SECONDS: Final = 30.0
@@ -113,6 +115,7 @@ class Committer:
 
     async def _flush_inline(self) -> None:
         while await self._inline_wanted.wait():
+            await self._wait_for_burst()
             self._inline_wanted.clear()
             flush = self._take(self._choose_inline())
             if self._dirty and self._linger is None:
@@ -121,6 +124,13 @@ class Committer:
                 self._budget_bytes -= flush.size_bytes
                 await self._writer.append(flush.directory, None, flush.payload)
                 self._complete(flush)
+
+    async def _wait_for_burst(self) -> None:
+        """Let a request for many partitions finish. Otherwise each of its time slices would get its own commit."""
+        count = 0
+        while len(self._dirty) >= count + BURST_PARTITIONS and self._dirty_bytes <= INLINE_BYTES and not self._urgent:
+            count = len(self._dirty)
+            await asyncio.sleep(BURST_SECONDS)
 
     def _choose_inline(self) -> list[LedPartition]:
         now = self._loop.time()
