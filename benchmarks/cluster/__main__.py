@@ -94,6 +94,7 @@ class Measurement:
     def _steady(self) -> Results:
         for count in (10, 1000):
             leaders = self._brokers.create_topic(f"p{count}", count)
+            loads.steady_produce(self._brokers, f"p{count}", leaders, self._seconds / 2)  # warm-up
             with self._metered() as used:
                 latencies = loads.steady_produce(self._brokers, f"p{count}", leaders, self._seconds)
             yield f"latency_{count}", median(latencies) * 1000
