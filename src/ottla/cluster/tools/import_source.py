@@ -76,6 +76,11 @@ class Source(NamedTuple):
         stored, node_id = self.logs.partitions(), self.metadata.node_id
         replicated, missing = [], []
         for topic in self.metadata.topics():
+            if topic.configs.get("remote.storage.enable", "").strip().lower() == "true":
+                raise ClusterError(
+                    f"topic {topic.name} has records in Kafka's tiered storage, which cannot be imported; copy it to "
+                    "a topic without remote.storage.enable and delete it"
+                )
             for one in topic.partitions:
                 partition = TopicPartition(topic.name, one.partition)
                 if one.replicas != (node_id,):  # this copy may lag
