@@ -136,11 +136,12 @@ class ControlPlane:
         self._stop_joining()
         incarnation_id = self._lease.incarnation_id
         self._drop_partitions()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LEAVE_SECONDS):
-                if incarnation_id is not None:
-                    await self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
-                await self._keeper.release()
+        if incarnation_id is not None:
+            with suppress(TimeoutError):
+                fenced = self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
+                await asyncio.wait_for(fenced, LEAVE_SECONDS)
+        with suppress(TimeoutError):  # if that change was too slow, this lets a peer make it without waiting
+            await asyncio.wait_for(self._keeper.release(), LEAVE_SECONDS)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
