@@ -8,11 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.client.properties import ClientProperties
-from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties
+from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError, environment_properties
+from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.properties import read_properties
 from ottla.errors import SaslAuthenticationFailed
 from ottla.security.development import create_setup
-from ottla.security.sasl.jaas import LOGIN_MODULES
+from ottla.security.sasl.jaas import KERBEROS_MODULE, LOGIN_MODULES
 from ottla.server import StartError
 from ottla.testing.cluster import running_broker
 from tests.security.support import PASSWORD, PLAIN_JAAS, SASL, TLS, TLS_LISTENER, asynchronous, login, principal
@@ -38,6 +39,10 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
         (SASL | {"ottla.scram.initial.users": f"alice:{PASSWORD}"}, "expected entries"),
         (SASL | {"ottla.scram.initial.users": f"SCRAM-SHA-256=[password={PASSWORD}]"}, "needs a name"),
         (SASL | {PLAIN_JAAS: PLAIN + ' required user_a="${env:A}";'}, "unresolved placeholder"),
+        ({"authorizer.class.name": STANDARD_AUTHORIZER, "principal.builder.class": "com.X"}, "com.X"),
+        (TLS | {"listener.name.ssl.ssl.engine.factory.class": "com.X"}, "com.X"),
+        (SASL | {"ottla.scram.initial.users": 'SCRAM-SHA-256=[name=a,password="${env:A}"]'}, "unresolved placeholder"),
+        (SASL | {"delegation.token.secret.key": "${env:A}"}, "unresolved placeholder"),
         (TLS_LISTENER, "requires a key store"),
         (TLS | {"ssl.keystore.type": "PKCS11"}, "PKCS11"),
         (TLS | {"ssl.enabled.protocols": "TLSv1.1"}, "ssl.enabled.protocols"),
@@ -53,6 +58,20 @@ async def test_what_cannot_be_enforced_fails_startup_by_name(settings, message):
         async with running_broker(settings):
             pass
     assert PASSWORD not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("settings", "name"),
+    [
+        *(({}, name) for name in BUILT_IN_CLASSES),
+        (TLS, "sasl.login.class"),
+        (SASL, "ssl.engine.factory.class"),
+        (SASL, "listener.name.other.principal.builder.class"),
+        (SASL, "listener.name.sasl_plaintext.gssapi.sasl.server.callback.handler.class"),
+    ],
+)
+def test_a_custom_class_that_no_listener_uses_only_warns(settings, name):
+    assert BrokerConfig.from_properties(settings | {name: "com.X"}).warnings == [f"without effect here: {name}"]
 
 
 def test_a_security_setting_that_applies_to_no_listener_is_reported():
@@ -77,6 +96,38 @@ async def test_a_static_jaas_file_prefers_the_listeners_section(tmp_path):
         assert await principal(running, login(password='a//"b;')) == "alice"
         with pytest.raises(SaslAuthenticationFailed):
             await principal(running, login("PLAIN", "bob", "b"))
+
+
+def with_jaas_file(folder, text):
+    (folder / "jaas.conf").write_text(text)
+    return {name: SASL[name] for name in SASL.keys() - {PLAIN_JAAS}} | {"ottla.jaas.file": f"{folder}/jaas.conf"}
+
+
+@pytest.mark.parametrize(
+    "before",
+    [f'{KERBEROS_MODULE} required keyTab="${{user.home}}/k";', f'{PLAIN} required user_bob="b";'],
+    ids=["unused Kerberos", "other users"],
+)
+@asynchronous
+async def test_a_jaas_section_may_have_several_entries(tmp_path, before):
+    text = f'KafkaServer {{ {before} {PLAIN} required user_alice="{PASSWORD}"; {PLAIN} required user_alice="x"; }};'
+    async with running_broker(with_jaas_file(tmp_path, text)) as running:
+        assert await principal(running, login()) == "alice"
+
+
+@asynchronous
+async def test_a_jaas_file_without_a_server_section_does_not_hide_the_setting(tmp_path):
+    settings = with_jaas_file(tmp_path, "Client {};") | {"sasl.jaas.config": SASL[PLAIN_JAAS]}
+    async with running_broker(settings) as running:
+        assert await principal(running, login()) == "alice"
+
+
+@asynchronous
+async def test_a_system_property_in_a_jaas_file_does_not_become_the_password(tmp_path):
+    settings = with_jaas_file(tmp_path, f'KafkaServer {{ {PLAIN} required user_alice="${{ALICE_PASSWORD}}"; }};')
+    with pytest.raises((ConfigError, StartError), match="not expanded"):
+        async with running_broker(settings):
+            pass
 
 
 def test_config_providers_resolve_what_they_are_allowed_to(tmp_path, monkeypatch):

@@ -23,11 +23,11 @@ from ottla.config.broker_settings import (
     is_security_setting,
 )
 from ottla.config.jafka_properties import from_jafka, is_jafka
-from ottla.config.java_classes import reject_custom_class
+from ottla.config.java_classes import is_custom_class, reject_custom_class
 from ottla.config.listeners import OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
 from ottla.config.setting import READ_ONLY, Scope
 from ottla.config.topic_settings import TOPIC_SETTINGS
-from ottla.config.values import ConfigError, Value
+from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError, Value
 
 __all__ = ["BrokerConfig", "ConfigError", "environment_properties", "parse_overrides"]
 
@@ -148,6 +148,7 @@ class BrokerConfig:
         warnings = [_unknown(name) for name in properties if not is_known_setting(name)]
         config = cls(raw, values, warnings)
         config._parse_listeners()
+        config._check_custom_classes()
         warnings += _without_effect(properties, config.listeners)
         config._check_consistency()
         return config
@@ -340,6 +341,9 @@ class BrokerConfig:
             raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
         self.check_limits()
         self._check_authorizer()
+        self._check_resolved("ottla.scram.initial.users")
+        if any(listener.uses_sasl for listener in self.listeners):
+            self._check_resolved("delegation.token.secret.key")
         self._check_cluster()
         self._check_topic_defaults()
         self._check_codec("offsets.topic.compression.codec")
@@ -373,6 +377,32 @@ class BrokerConfig:
             raise ConfigError(
                 'ottla.cluster.database: needs asyncpg and obstore; install with pip install ".[cluster]"'
             )
+
+    def _check_custom_classes(self) -> None:
+        """Refuse a custom class that a listener would use. Any other is only reported as having no effect."""
+        for key, text in self.raw.items():
+            setting = broker_setting(key)
+            if setting is None or not is_custom_class(setting.name, text):
+                continue
+            prefix = key.removesuffix(setting.name).lower()
+            if any(prefix in self._prefixes_used(listener, setting.name) for listener in self.listeners):
+                reject_custom_class(key, setting.name, text)
+
+    def _prefixes_used(self, listener: Listener, name: str) -> list[str]:
+        """Return the prefixes with which the class setting `name` affects a listener."""
+        own = f"{LISTENER_PREFIX}{listener.name.lower()}."
+        if name.startswith("sasl."):
+            mechanisms = self.for_listener(listener.name).items("sasl.enabled.mechanisms")
+            return ["", own, *(f"{own}{one.lower()}." for one in mechanisms)] if listener.uses_sasl else []
+        if name == "principal.builder.class" and self.text("authorizer.class.name"):
+            return ["", own]  # a builder can also name plaintext clients, and ACLs would rely on that
+        is_used = listener.uses_tls if name.startswith("ssl.") else listener.is_secured
+        return ["", own] if is_used else []
+
+    def _check_resolved(self, name: str) -> None:
+        """The placeholder of an undeclared config provider would become a guessable secret."""
+        if re.search(UNRESOLVED_PLACEHOLDER, self.text(name) or ""):
+            raise ConfigError(f"{name}: the value has an unresolved placeholder; check config.providers")
 
     def _check_authorizer(self) -> None:
         authorizer = self.text("authorizer.class.name")
@@ -422,9 +452,6 @@ class BrokerConfig:
 
 
 def _reject_unsupported(properties: Mapping[str, str]) -> None:
-    for key, text in properties.items():
-        if setting := broker_setting(key):
-            reject_custom_class(key, setting.name, text)
     for name, reason in REFUSED.items():
         if properties.get(name, "").strip():
             raise ConfigError(f"{name}: {reason}; ignoring the setting would be less safe, so remove it to start")
@@ -456,9 +483,9 @@ def _unknown(name: str) -> str:
     return f"{name} is not a setting and has no effect{hint}"
 
 
-def _without_effect(names: Iterable[str], listeners: Iterable[Listener]) -> list[str]:
+def _without_effect(properties: Mapping[str, str], listeners: Iterable[Listener]) -> list[str]:
     """Report all known settings without effect in one line, since a Kafka file has many."""
-    names = [name for name in names if name not in PLAINLY_EFFECTIVE]
+    names = [name for name in properties if name not in PLAINLY_EFFECTIVE]
     if not names:
         return []
     from ottla.config.documentation import has_effect  # large, and not needed without a configuration file
@@ -469,6 +496,8 @@ def _without_effect(names: Iterable[str], listeners: Iterable[Listener]) -> list
         setting = broker_setting(name)
         if setting is None:
             return False
+        if is_custom_class(setting.name, properties[name]):
+            return True
         if is_security_setting(setting.name):
             applies = bool(secured) if name == setting.name else name.startswith(secured)
         else:

@@ -31,8 +31,13 @@ BUILT_IN_CLASSES: Final[dict[str, tuple[str, ...]]] = {
 """The accepted values of each setting, relative to `SECURITY_PACKAGE`."""
 
 
+def is_custom_class(setting: str, value: str) -> bool:
+    """Return whether `setting` takes a Java class and `value` is not one of Kafka's own."""
+    built_in = BUILT_IN_CLASSES.get(setting)
+    return built_in is not None and value.strip() not in ("", *(SECURITY_PACKAGE + name for name in built_in))
+
+
 def reject_custom_class(key: str, setting: str, value: str) -> None:
     """Raise `ConfigError` if `value` is a custom class. `key` is `setting` as written, with any listener prefix."""
-    built_in = BUILT_IN_CLASSES.get(setting)
-    if built_in is not None and value.strip() not in ("", *(SECURITY_PACKAGE + name for name in built_in)):
+    if is_custom_class(setting, value):
         raise ConfigError(f"{key}: cannot load the Java class {value.strip()}; only Kafka's built-in classes work")

@@ -18,6 +18,8 @@ FLOAT64_MAX: Final = 1.7976931348623157e308
 
 JAVA_BLANKS: Final = "".join(map(chr, range(0x21)))
 """The characters that Java's `String.trim` removes."""
+UNRESOLVED_PLACEHOLDER: Final = r"\$\{[\w.-]+:.+\}"
+"""Matches a reference to a config provider."""
 
 
 class ConfigError(ValueError):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.config.java_classes import SECURITY_PACKAGE
-from ottla.config.values import ConfigError
+from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError
 
 LOGIN_MODULES: Final = {
     "PLAIN": SECURITY_PACKAGE + "plain.PlainLoginModule",
@@ -21,6 +21,7 @@ LOGIN_MODULES: Final = {
     "OAUTHBEARER": SECURITY_PACKAGE + "oauthbearer.OAuthBearerLoginModule",
 }
 """The login module of each supported mechanism."""
+KERBEROS_MODULE: Final = "com.sun.security.auth.module.Krb5LoginModule"
 
 _CONTROL_FLAGS: Final = ("required", "requisite", "sufficient", "optional")
 _ESCAPES: Final = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
@@ -76,7 +77,7 @@ def format_jaas_config(mechanism: str, options: Mapping[str, str]) -> str:
 def check_login_modules(setting: str, modules: Sequence[LoginModule]) -> None:
     """Raise `ConfigError` for a Kerberos or custom login module, or a placeholder that would become a password."""
     for module in modules:
-        if any(re.fullmatch(r"\$\{[\w.-]+:.+\}", value) for value in module.options.values()):
+        if any(re.fullmatch(UNRESOLVED_PLACEHOLDER, value) for value in module.options.values()):
             raise ConfigError(f"{setting}: an option is an unresolved placeholder; check config.providers")
         if module.class_name not in LOGIN_MODULES.values():
             raise ConfigError(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
@@ -49,7 +50,10 @@ def _exchange_factory(
     if mechanism in HASHES:
         return lambda: ScramServer(mechanism, store)
     if options is None:
-        raise ConfigError(f"{setting}: {mechanism} requires an entry for {jaas.LOGIN_MODULES[mechanism]}")
+        raise ConfigError(
+            f"{setting}: {mechanism} requires an entry for {jaas.LOGIN_MODULES[mechanism]}, "
+            f"here or in the KafkaServer section of {config.text('ottla.jaas.file') or 'a JAAS file'}"
+        )
     if mechanism == "PLAIN":
         server = PlainServer({key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")})
         return lambda: server
@@ -61,13 +65,31 @@ def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: 
     """Look in the mechanism's own setting, then in the JAAS file, then in a less specific `sasl.jaas.config`."""
     modules: list[jaas.LoginModule] = []
     if (path := config.text("ottla.jaas.file")) and setting not in config.raw:
-        setting = "ottla.jaas.file"
-        sections = jaas.parse_jaas_file(setting, read_text(setting, path))
-        modules = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer", []))
-    elif text := config.text("sasl.jaas.config"):
+        modules = _file_modules(path, listener)
+    if not modules and (text := config.text("sasl.jaas.config")):
         modules = [jaas.parse_jaas_config(setting, text)]
-    jaas.check_login_modules(setting, modules)
-    return next((module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[mechanism]), None)
+        jaas.check_login_modules(setting, modules)
+    entries = [module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[mechanism]]
+    # As in Kafka, each option comes from the first entry that has it.
+    return {name: value for options in reversed(entries) for name, value in options.items()} if entries else None
+
+
+def _file_modules(path: str, listener: str) -> list[jaas.LoginModule]:
+    """Return a listener's entries in a static JAAS file. Kerberos entries are unused, since GSSAPI is not enabled."""
+    source = "ottla.jaas.file (java.security.auth.login.config)"
+    sections = jaas.parse_jaas_file(source, read_text(source, path))
+    entries = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer", []))
+    modules = [module for module in entries if module.class_name != jaas.KERBEROS_MODULE]
+    if len(modules) < len(entries):
+        _log.warning("listener %s ignores the Kerberos entry in %s", listener, path)
+    # Java expands system properties here. Left as text, the placeholder itself would be the password.
+    if any(re.search(r"\$\{[^}]+\}", value) for module in modules for value in module.options.values()):
+        raise ConfigError(
+            f"{source}: ${{...}} placeholders in {path} are not expanded; "
+            "write the value, or use sasl.jaas.config with config.providers"
+        )
+    jaas.check_login_modules(source, modules)
+    return modules
 
 
 def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock) -> TokenValidator:
