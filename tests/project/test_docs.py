@@ -24,15 +24,17 @@ from ottla.errors import ERRORS
 from ottla.protocol.apis import API
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, is_like, steps
+from tools.python_reference import python_page
 
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"
-PAGES: Final = sorted([ROOT / "README.md", ROOT / "DESIGN.md", ROOT / "CHANGELOG.md", *DOCS.rglob("*.md")])
+PAGES: Final = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
 SHOWING: Final = [page for page in PAGES if REFERENCE not in page.parents and "```" in page.read_text(encoding="utf-8")]
 MADE: Final = {
     "apis.md": apis_page,
     "cli.md": cli_page,
     "errors.md": errors_page,
+    "python.md": python_page,
     "settings.md": settings_page,
 }
 LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")

@@ -89,6 +89,7 @@ def test_the_examples_pass_under_xdist(run_pytest):
 
 def test_the_manual(run_pytest):
     blocks = left_to(ROOT / "docs/testing.md", "tests/testing/test_plugin.py::test_the_manual")
+    blocks += left_to(ROOT / "README.md", "tests/testing/test_plugin.py::test_the_manual")
     source = "\n".join(block.text for block in blocks if block.language == "python")
     output = run_pytest(source, ini=next(block.text for block in blocks if block.language == "ini"))
     assert f"\n{source.count('def test_')} passed" in output, output
