@@ -25,7 +25,7 @@ from ottla.protocol.messages.share_fetch import AcknowledgementBatch, FetchParti
 from ottla.records.builder import BatchBuilder
 
 MEMBERS: Final = 4
-WARM_UP_ROUNDS: Final = 2
+JVM_WARM_UP_ROUNDS: Final = 10
 PIPELINE: Final = 100
 
 
@@ -124,7 +124,7 @@ def measure(name: str, rounds: int, sheet: Sheet) -> None:
     with started(SYSTEMS[name]) as target:
         for load in LOADS:
             fill(target, load)
-        for number in range(-WARM_UP_ROUNDS, rounds):
+        for number in range(-JVM_WARM_UP_ROUNDS if name == "kafka" else -1, rounds):
             for load in LOADS:
                 row = f"{load.per_fetch} per fetch, {load.value_bytes:,} B, batches of {load.per_batch}: CPU µs/record"
                 cpu_us, _ = drain(target, load, f"{load.topic}-{number}")
