@@ -19,7 +19,7 @@ from ottla.engines.base import Engine, StorageOperation
 from ottla.metrics.groups import collect_groups
 from ottla.metrics.lag import LagReader
 from ottla.metrics.network import collect_listeners, collect_requests
-from ottla.metrics.scrape import Family, Scrape
+from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
 from ottla.model import TRANSACTION_TOPIC
 
@@ -74,6 +74,8 @@ class BrokerMetrics:
 
             remote = RemoteLogs(self._broker, server.control.network)
         self._lag = LagReader(self._broker, remote)
+        self._formatted: FormattedSeries = {}
+        self._administration = self._broker.administration  # imported now, not while clients wait for a scrape
         self._rendering: asyncio.Task[bytes] | None = None
         self._probe = asyncio.create_task(self._probe_loop())
 
@@ -99,13 +101,14 @@ class BrokerMetrics:
             self._histograms[LOOP_LAG].observe(max(0.0, loop.time() - due_at))
 
     async def _render(self) -> bytes:
-        scrape = Scrape(self._broker.time_slices)
+        scrape = Scrape(self._broker.time_slices, self._formatted)
         self._collect_broker(scrape)
         collect_requests(scrape, self.clients)
         collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
         await self._collect_transactions(scrape)
         await collect_groups(scrape, self._broker, self._lag)
         await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end offset
+        self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())
 
     def _collect_broker(self, scrape: Scrape) -> None:
@@ -115,7 +118,7 @@ class BrokerMetrics:
         scrape.add(BROKERS, len(broker.membership.brokers(self._server.listeners[0].name)))
         for family, histogram in self._histograms.items():
             scrape.add_histogram(family, histogram)
-        for directory in broker.administration.log_directories():
+        for directory in self._administration.log_directories():
             if directory.total_bytes >= 0:
                 scrape.add(DISK_SIZE, directory.total_bytes, directory.path)
                 scrape.add(DISK_FREE, directory.usable_bytes, directory.path)

@@ -27,6 +27,10 @@ class Family(NamedTuple):
     labels: Sequence[str] = ()
 
 
+FormattedSeries = dict[tuple[Family, tuple[Sequence[str], ...]], tuple[bytes, list[bytes]]]
+"""For a chunk of a family's series: its HELP and TYPE lines, and each sample line without its value."""
+
+
 class _Collected(Collector):
     def __init__(self, metrics: Iterable[Metric]) -> None:
         self._metrics = metrics
@@ -38,7 +42,10 @@ class _Collected(Collector):
 class Scrape:
     """Samples exist only for one scrape, so the series of deleted topics and groups disappear."""
 
-    def __init__(self, time_slices: TimeSlices) -> None:
+    def __init__(self, time_slices: TimeSlices, previous: FormattedSeries) -> None:
+        self._previous = previous
+        self.formatted: FormattedSeries = {}
+        """For the next scrape: escaping names and labels is most of the cost, and they rarely change."""
         self._time_slices = time_slices
         self._samples: dict[Family, list[tuple[Sequence[str], float]]] = {}
         self._histograms: dict[Family, HistogramMetricFamily] = {}
@@ -63,12 +70,21 @@ class Scrape:
         """Return the samples and `others` in Prometheus' text format."""
         parts = [generate_latest(_Collected([*others, *self._histograms.values()]))]
         for family, samples in self._samples.items():
-            metric_type = CounterMetricFamily if family.name.endswith("_total") else GaugeMetricFamily
             for start in range(0, len(samples), SAMPLES_PER_STEP):
                 await self.pause()
-                metric = metric_type(family.name, family.description, labels=family.labels)
-                for labels, value in samples[start : start + SAMPLES_PER_STEP]:
-                    metric.add_metric(labels, value)
-                text = generate_latest(_Collected([metric]))
-                parts.append(text.split(b"\n", 2)[2] if start else text)  # HELP and TYPE may appear only once
+                series, values = zip(*samples[start : start + SAMPLES_PER_STEP], strict=True)
+                key = (family, series)
+                header, names = self.formatted[key] = self._previous.get(key) or _format_series(family, series)
+                if not start:
+                    parts.append(header)
+                parts += [b"%b %r\n" % (name, float(value)) for name, value in zip(names, values, strict=True)]
         return b"".join(parts)
+
+
+def _format_series(family: Family, series: Iterable[Sequence[str]]) -> tuple[bytes, list[bytes]]:
+    metric_type = CounterMetricFamily if family.name.endswith("_total") else GaugeMetricFamily
+    metric = metric_type(family.name, family.description, labels=family.labels)
+    for labels in series:
+        metric.add_metric(labels, 0)
+    help_line, type_line, *lines, _ = generate_latest(_Collected([metric])).split(b"\n")
+    return b"%b\n%b\n" % (help_line, type_line), [line.rpartition(b" ")[0] for line in lines]

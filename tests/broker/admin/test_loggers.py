@@ -43,7 +43,7 @@ def test_a_logger_has_the_level_of_those_above_it_until_it_gets_one() -> None:
 
 
 def test_all_that_a_broker_logs_with_is_named() -> None:
-    of_others = {SOURCE / "ottla" / room for room in ("cli", "client")}
+    of_others = {SOURCE / "ottla" / room for room in ("cli", "client", "console", "testing")}
     logging_files = {
         path
         for path in SOURCE.rglob("*.py")
