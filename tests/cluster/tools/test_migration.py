@@ -12,6 +12,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from ottla.cluster.errors import StoreError
 from ottla.cluster.tools import exporter, importer
+from ottla.model import LATEST_TIMESTAMP
 from ottla.server import StartError
 from tests.cluster.brokers import Node
 from tests.cluster.services import free_ports
@@ -120,8 +121,8 @@ def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_setting
 
     async def verify_kafka():
         async with room_at(kafka.address) as room, asyncio.timeout(60):
-            for (_, topic, _, number), (start, *_) in expected.items():
-                while (await room.fetch(topic, start, partition=number)).error_code:
+            for _, topic, _, number in expected:
+                while (await room.list_offset(topic, LATEST_TIMESTAMP, partition=number)).error_code:
                     await asyncio.sleep(0.2)
             await verify(room)
 

@@ -88,6 +88,7 @@ def _write_metadata(path: str, catalog: Catalog, node_id: int, directory_id: byt
         ControlType.KRAFT_VERSION: control.kraft_version_body(),
         ControlType.KRAFT_VOTERS: control.voters_body(voter),
     }
-    records = (StateRecord(None, value) for value in relocated_snapshot(catalog.metadata, node_id, directory_id))
+    values = relocated_snapshot(catalog.metadata, node_id, directory_id, is_leader=True)
+    records = (StateRecord(None, value) for value in values)
     snapshots.write(snapshot, records, contained_ms=now_ms, now_ms=now_ms)
     write_quorum_state(filesystem, f"{path}/{FILE_NAME}", QuorumState(leader_epoch=snapshot.epoch))

@@ -105,7 +105,7 @@ class _Import:
             await insert_segment(connection, key, sealed)
 
     async def activate(self, source: Source) -> None:
-        values = list(relocated_snapshot(source.metadata, source.metadata.node_id, NO_DIRECTORY))
+        values = list(relocated_snapshot(source.metadata, source.metadata.node_id, NO_DIRECTORY, is_leader=False))
         epochs = {
             (topic.topic_id, one.partition): one.leader_epoch
             for topic in source.metadata.topics()

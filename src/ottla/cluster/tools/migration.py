@@ -28,8 +28,12 @@ class Migrated(NamedTuple):
     reused_bytes: int
 
 
-def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes) -> Iterator[bytes]:
-    """Yield the state without registrations, leaders and Jafka formats, with all partitions assigned to one node."""
+def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes, *, is_leader: bool) -> Iterator[bytes]:
+    """Yield the state without registrations and Jafka formats, with all partitions assigned to one node.
+
+    With `is_leader` that node leads them in a new epoch; otherwise they have no leader. Kafka needs the former: it
+    removes a newly registered broker from the ISR, and then elects only the last known leader.
+    """
     served = {(bytes(topic.topic_id), one.partition): one for topic in state.topics() for one in topic.partitions}
     for value in state.snapshot_records():
         match record := decode_metadata_record(value):
@@ -46,9 +50,9 @@ def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes) 
                     partition_id=record.partition_id,
                     replicas=[node_id],
                     isr=[node_id],
-                    leader=NO_LEADER,
+                    leader=node_id if is_leader else NO_LEADER,
                     # Clients may have seen an epoch that a single broker raised only in memory.
-                    leader_epoch=served[record.topic_id, record.partition_id].leader_epoch,
+                    leader_epoch=served[record.topic_id, record.partition_id].leader_epoch + int(is_leader),
                     partition_epoch=record.partition_epoch + 1,
                     directories=[directory_id] if record.directories else [],
                 )
