@@ -57,7 +57,7 @@ services:
         put() { curl -sSf -m 30 -X PUT --aws-sigv4 "aws:amz:$$AWS_REGION:s3" -u "$$AWS_ACCESS_KEY_ID:$$AWS_SECRET_ACCESS_KEY" "$$@"; }
         for attempt in $$(seq 60); do
           put "$$AWS_ENDPOINT_URL/ottla"
-          put -d ready "$$AWS_ENDPOINT_URL/ottla/ready" && exit
+          put "$$AWS_ENDPOINT_URL/ottla/ready" && exit
           sleep 1
         done
         exit 1
