@@ -81,6 +81,15 @@ WORDS_OF = {
     "configs get": ("topic", "nope"),
     "configs set": ("topic", "nope", "retention.ms=1"),
     "configs unset": ("topic", "nope", "retention.ms"),
+    "transactions describe": ("nope",),
+    "transactions abort": ("nope", "--force"),
+    "acls add": ("nope", "write", "--topic", "nope"),
+    "acls delete": ("nope", "write", "--topic", "nope"),
+    "acls explain": ("nope", "write", "--topic", "nope"),
+    "users set": ("somebody",),
+    "users delete": ("nope",),
+    "quotas set": ("--user", "nope", "producer_byte_rate=1"),
+    "quotas unset": ("--user", "nope", "producer_byte_rate"),
     "ready": ("--timeout", "0.1"),
     "commitlog import": ("values.log", "nope"),
     "commitlog export": ("nope", "values.log"),
@@ -90,13 +99,29 @@ WORDS_OF = {
 }
 """What a verb needs to be tried; the others need nothing."""
 
-ALWAYS_ANSWERED = {"topics create", "topics list", "groups list", "cluster", "ping", "ready"}
+ALWAYS_ANSWERED = {
+    "topics create",
+    "topics list",
+    "groups list",
+    "cluster",
+    "ping",
+    "ready",
+    "transactions list",
+    "users set",
+    "users list",
+    "quotas set",
+    "quotas list",
+    "quotas unset",
+}
 """Verbs that ask for nothing by name, or make it."""
+
+NEED_AUTHORIZER = {"acls add", "acls list", "acls delete", "acls explain"}
 
 REMOTE = [
     path
     for path, context in leaf_commands()
-    if any(
+    if path != "console"  # a server, which outlasts its cluster
+    and any(
         isinstance(parameter, click.Option) and parameter.name == "bootstrap" for parameter in context.command.params
     )
 ]
@@ -116,7 +141,7 @@ def test_no_cluster_is_exit_code_3_and_one_line_that_names_the_address(tool: Too
     assert "Traceback" not in err
 
 
-@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED])
+@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED | NEED_AUTHORIZER])
 def test_what_does_not_exist_is_exit_code_1_and_one_line_that_names_it(tool: Tool, path: str) -> None:
     code, out, err = tool(*words_of(path))
 

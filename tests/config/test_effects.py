@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
+from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
@@ -39,7 +40,7 @@ BROKER_READERS = MAPPING_READERS | {
     BrokerConfig.text.__name__,
 }
 LISTENER_READERS = frozenset({BrokerConfig.listener_get.__name__, BrokerConfig.listener_integer.__name__})
-GROUP_READERS = frozenset({GroupSettings.integer.__name__})
+GROUP_READERS = frozenset(name for name in vars(GroupSettings) if not name.startswith("_"))
 
 
 @pytest.mark.parametrize("scope", list(Scope))
@@ -202,6 +203,8 @@ def settings_read(module: ast.Module, constants: Mapping[str, str]) -> Iterator[
             yield Read(reader, count, argument.value)
         elif isinstance(argument, ast.Name) and argument.id in constants:
             yield Read(reader, count, constants[argument.id])
+        elif isinstance(argument, ast.JoinedStr) and ".TYPE" in ast.unparse(argument.values[0]):
+            yield from (Read(reader, count, kind.lower() + argument.values[-1].value) for kind in GroupType)
 
 
 def topic_fields_read(module: ast.Module) -> Iterator[str]:

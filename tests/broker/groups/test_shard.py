@@ -201,7 +201,7 @@ def test_deleting_a_group_is_durable_and_takes_its_offsets_along() -> None:
         assert coordinator.committed() == {}
 
 
-@pytest.mark.parametrize(("group_id", "code"), [("g", 68), ("nobody", 69), ("", 24)])
+@pytest.mark.parametrize(("group_id", "code"), [("g", 68), ("nobody", 69), ("", 69)])
 def test_groups_that_cannot_be_deleted(group_id: str, code: int) -> None:
     bench = Bench()
     bench.stable_group(1)

@@ -267,6 +267,17 @@ UNREACHABLE = [
     ("perf", "latency", "t"),
     ("commitlog", "import", "{file}", "t"),
     ("commitlog", "export", "t", "{file}"),
+    ("transactions", "list"),
+    ("transactions", "describe", "t"),
+    ("transactions", "abort", "t", "--force"),
+    ("acls", "list"),
+    *(("acls", verb, "u", "write", "--topic", "t") for verb in ("add", "delete", "explain")),
+    ("users", "list"),
+    ("users", "set", "u"),
+    ("users", "delete", "u"),
+    ("quotas", "list"),
+    ("quotas", "set", "--user", "u", "producer_byte_rate=1"),
+    ("quotas", "unset", "--user", "u", "producer_byte_rate"),
 ]
 
 
@@ -277,7 +288,7 @@ def test_every_command_that_connects_is_tried_on_a_dead_port() -> None:
         if any(parameter.name == "bootstrap" for parameter in context.command.params)
     }
     tried = {" ".join(words[: len(path.split())]) for words in UNREACHABLE for path in connecting}
-    assert connecting <= tried
+    assert connecting - tried == {"console"}  # a server, which outlasts its cluster
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typing import Final
 from ottla.broker.groups.assignors import ASSIGNORS
 from ottla.broker.metadata.image import MetadataView
 from ottla.config.current_config import CurrentConfig
-from ottla.config.group_settings import within_bounds
+from ottla.config.group_settings import GROUP_SETTINGS, within_bounds
 from ottla.config.resource_type import ResourceType
 from ottla.errors import UnsupportedVersion
 
@@ -32,6 +32,11 @@ class GroupSettings:
         broker_value = self._broker.values.integer
         own = self._view.configs(ResourceType.GROUP, group_id).get(setting)
         return broker_value(f"group.{setting}") if own is None else within_bounds(setting, int(own), broker_value)
+
+    def text(self, group_id: str, setting: str) -> str:
+        """Return a group's setting that has no broker-level default."""
+        configs = self._view.configs(ResourceType.GROUP, group_id)
+        return str(configs.get(setting, GROUP_SETTINGS[setting].default)).strip()
 
     def items(self, group_id: str, setting: str) -> Sequence[str]:
         """Return a group's list setting, or the broker's `group.<setting>`."""

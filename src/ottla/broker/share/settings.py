@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from ottla.broker.groups.group_settings import SHARE_VERSION, GroupSettings
 from ottla.broker.metadata.image import MetadataView
-from ottla.config.group_settings import DEAD_LETTER_TOPIC, GROUP_SETTINGS
+from ottla.config.group_settings import DEAD_LETTER_TOPIC
 from ottla.config.resource_type import ResourceType
 from ottla.model import IsolationLevel
 
@@ -41,20 +41,18 @@ class GroupRules:
             self._view.features.get(SHARE_VERSION, 0),
         )
         if (configs, level) != self._source:
-            self._source, self._rules = (dict(configs), level), self._parse(configs, level)
+            self._source, self._rules = (dict(configs), level), self._parse(level)
         return self._rules
 
-    def _parse(self, configs: Mapping[str, str], level: int) -> Rules:
-        def text(name: str) -> str:
-            return str(configs.get(name, GROUP_SETTINGS[name].default)).strip()
-
+    def _parse(self, level: int) -> Rules:
+        settings, group_id = self._settings, self._group_id
         return Rules(
-            lock_ms=self._settings.integer(self._group_id, "share.record.lock.duration.ms"),
-            delivery_limit=self._settings.integer(self._group_id, "share.delivery.count.limit"),
-            max_locks=self._settings.integer(self._group_id, "share.partition.max.record.locks"),
-            may_renew=text("share.renew.acknowledge.enable").lower() == "true",
-            isolation=IsolationLevel[text("share.isolation.level").upper()],
-            offset_reset=text("share.auto.offset.reset"),
-            dead_letter_topic=text(DEAD_LETTER_TOPIC) if level >= DEAD_LETTER_LEVEL else "",
-            copies_dead_letters=text("errors.deadletterqueue.copy.record.enable").lower() == "true",
+            lock_ms=settings.integer(group_id, "share.record.lock.duration.ms"),
+            delivery_limit=settings.integer(group_id, "share.delivery.count.limit"),
+            max_locks=settings.integer(group_id, "share.partition.max.record.locks"),
+            may_renew=settings.text(group_id, "share.renew.acknowledge.enable").lower() == "true",
+            isolation=IsolationLevel[settings.text(group_id, "share.isolation.level").upper()],
+            offset_reset=settings.text(group_id, "share.auto.offset.reset"),
+            dead_letter_topic=settings.text(group_id, DEAD_LETTER_TOPIC) if level >= DEAD_LETTER_LEVEL else "",
+            copies_dead_letters=settings.text(group_id, "errors.deadletterqueue.copy.record.enable").lower() == "true",
         )
