@@ -31,8 +31,9 @@ VARIATIONS = (
     dict.fromkeys(NO_TASKS),
     {"topology": None},
     {"member_id": ""},
-    {"member_id": "stranger", "member_epoch": 1},
-    {"instance_id": "a", "member_epoch": 1},
+    # Not another member's instance id, which makes Kafka revoke that member's tasks (docs/differences.md).
+    {"member_id": "stranger", "instance_id": None, "member_epoch": 1},
+    {"instance_id": "unknown", "member_epoch": 1},
     {"member_epoch": 0, **NO_TASKS},
     {"member_epoch": -1},
     {"member_epoch": -2},
