@@ -55,7 +55,7 @@ def test_conversations_hold_as_on_a_single_broker(cluster_settings, auto_create)
 
     with asyncio.Runner(loop_factory=MovedTimeLoop) as runner:
         outcomes = runner.run(replay())
-    shared = {line.split(": ")[0].rpartition("/")[2] for line in listed("deliberate.txt") + listed("not_yet.txt")}
+    shared = {line.split(": ")[0] for line in listed("deliberate.txt")}
     results = {one.scenario.name: one.difference for one in outcomes if one.scenario.name not in shared}
     assert results
     assert {name: difference for name, difference in results.items() if difference} == {}
