@@ -863,7 +863,7 @@ GROUP: Final[Mapping[str, str]] = {
     "share.session.timeout.ms": ("Milliseconds without a heartbeat after which a member of a share group is removed."),
     "streams.acceptable.recovery.lag": ("Maximum lag in records at which a standby task counts as caught up."),
     "streams.assignment.interval.ms": ("Minimum time in milliseconds between assignments of a streams group."),
-    "streams.assignor.name": "Assignor that gives a streams group's tasks to its members.",
+    "streams.assignor.name": "The assignor of a streams group. No effect: `sticky` is the only one.",
     "streams.assignor.offload.enable": (
         "Whether assignments of a streams group are computed off the coordinator's thread. " + ONE_LOOP
     ),
