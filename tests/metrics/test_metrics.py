@@ -55,6 +55,16 @@ async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
 
 
 @asynchronous
+async def test_share_fetches_count_as_fetched_bytes(tmp_path):
+    async with monitored(tmp_path) as server, room_at(server.address) as room:
+        worker = await (await Queue.create(room, name="orders")).worker()
+        await produce_aged(server, 0)
+        assert await worker.fetch(max_wait_ms=8000) == [(0, 0, 1)]
+        samples = await scrape(server)
+        assert samples("ottla_topic_fetched_bytes_total", topic="orders") == [len(worker.rows[0].records)]
+
+
+@asynchronous
 async def test_lag_is_exact_in_records_and_seconds(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         await admin.create_topic("orders", partitions=2)  # partition 1 has no commit, and so no lag

@@ -16,7 +16,7 @@ START_OFFSET: Final = Family("kafka_topic_partition_oldest_offset", "The log sta
 SIZE: Final = Family("ottla_topic_size_bytes", "Size of the log segments.", _TOPIC)
 RECORDS_IN: Final = Family("ottla_topic_produced_records_total", "Records appended by producers.", _TOPIC)
 BYTES_IN: Final = Family("ottla_topic_produced_bytes_total", "Batch bytes appended by producers.", _TOPIC)
-BYTES_OUT: Final = Family("ottla_topic_fetched_bytes_total", "Batch bytes returned by Fetch.", _TOPIC)
+BYTES_OUT: Final = Family("ottla_topic_fetched_bytes_total", "Batch bytes returned by Fetch and ShareFetch.", _TOPIC)
 OFFLINE: Final = Family("ottla_offline_partitions", "Partitions whose log cannot be opened.")
 
 

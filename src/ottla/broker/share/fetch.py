@@ -133,11 +133,12 @@ class ShareFetch:
                 yield
 
     def _acquire(self, partition_id: PartitionId, share: SharePartition) -> bool:
-        self._resolve(partition_id)  # the permission may have been revoked during a wait
+        partition = self._resolve(partition_id)  # the permission may have been revoked during a wait
         demand = self._demand
         delivery = share.acquire(demand, self._rules, is_first=not self._has_records)
         if delivery is not None and delivery.acquired:
             self._results[partition_id] = delivery
+            partition.fetched_bytes += len(delivery.records)
             self._has_records = self._is_due = True
             count = sum(run.last_offset - run.first_offset + 1 for run in delivery.acquired)
             self._demand = demand._replace(
