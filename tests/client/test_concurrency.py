@@ -344,6 +344,24 @@ def test_use_on_another_loop_fails_at_once(kind, call):
         cluster.run(lambda: call(client))
 
 
+@pytest.mark.parametrize("library", ["asyncio", "uvloop"])
+@pytest.mark.parametrize("call", [anext, Consumer.next_record])
+def test_another_loop_is_rejected_whether_or_not_the_first_is_running(library, call):
+    run, consumer = pytest.importorskip(library).run, Consumer(BOOTSTRAP)
+
+    def use_another_loop():
+        with pytest.raises(RuntimeError, match="another event loop"):
+            run(call(consumer))
+
+    async def work():
+        await consumer.unsubscribe()  # binds it to this loop without connecting
+        await asyncio.to_thread(use_another_loop)
+        await consumer.unsubscribe()
+
+    run(work())
+    use_another_loop()
+
+
 @pytest.mark.parametrize(
     "error",
     [ConnectionLost("h:1", "gone"), ClusterUnreachable({"h:1": "gone"}), LogTruncated("cut", 7), ClientClosed()],

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -100,6 +101,7 @@ class Cluster:
         self._age_timer: asyncio.TimerHandle | None = None
         self._refreshing_since: float | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop_hook: object = None
         self._is_closed = False
         self.generation = 0
         """Counts closes, so that a call that was pending at one does not continue after `reopen`."""
@@ -124,9 +126,15 @@ class Cluster:
         """After `close`, let new calls reconnect, on any event loop."""
         if self._is_closed:
             self._is_closed, self._loop, self._bootstrap_lock = False, None, asyncio.Lock()
+            self._loop_hook = None
 
     def check_loop(self) -> None:
         """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
+        # This runs for every record, and `get_running_loop` makes a system call on Python 3.11. A loop's generator
+        # hook (PEP 525) identifies it too: it is installed only on the loop's thread and only while the loop runs.
+        hook = sys.get_asyncgen_hooks().firstiter
+        if hook is self._loop_hook and hook is not None:
+            return
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop = loop
@@ -135,6 +143,8 @@ class Cluster:
                 "this client belongs to another event loop; create one per loop and process, "
                 "or share an ottla.client.sync client between threads"
             )
+        if getattr(hook, "__self__", None) is loop:
+            self._loop_hook = hook
 
     def check_open(self) -> None:
         """Raise `ClientClosed` after `close`, or `RuntimeError` on another event loop."""

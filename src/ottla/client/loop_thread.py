@@ -11,12 +11,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
 RECHECK_SECONDS: Final = 0.5
-"""A signal handler that uses the client can consume a wakeup meant for the call that it interrupted."""
+"""Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -86,7 +87,7 @@ class CallbackQueue:
     """Passes user callbacks from the loop to a waiting application thread, where they may block and use the client."""
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._waiters: set[SimpleQueue[object]] = set()
         self._pending: deque[tuple[Callable[[], object], Future[object]]] = deque()
         self._serving: set[int] = set()
 
@@ -99,23 +100,34 @@ class CallbackQueue:
         """Have an application thread run `callback`, and return its result."""
         future: Future[object] = Future()
         self._pending.append((callback, future))
-        self._notify()
+        for wakeups in self._waiters.copy():
+            wakeups.put(None)
         return await asyncio.wrap_future(future)
 
     def serve_until(self, done: Future[Any]) -> None:
         """Run queued callbacks on the calling thread until `done` completes."""
-        done.add_done_callback(lambda _: self._notify())
-        while True:
-            with self._changed:
-                while not done.done() and not self._pending:
-                    self._changed.wait(RECHECK_SECONDS)
-                if done.done():
-                    return
-                callback, future = self._pending.popleft()
-            if future.set_running_or_notify_cancel():
-                self._run(callback, future)
+        wakeups: SimpleQueue[object] = SimpleQueue()  # one per call, since a signal handler may use the client too
+        done.add_done_callback(wakeups.put)
+        try:
+            self._waiters.add(wakeups)
+            while True:
+                while self._pending and not done.done():
+                    self._run_next()
+                try:
+                    if wakeups.get(timeout=RECHECK_SECONDS) is done:
+                        return
+                except Empty:
+                    continue
+        finally:
+            self._waiters.discard(wakeups)
 
-    def _run(self, callback: Callable[[], object], future: Future[object]) -> None:
+    def _run_next(self) -> None:
+        try:
+            callback, future = self._pending.popleft()
+        except IndexError:  # another thread took it
+            return
+        if not future.set_running_or_notify_cancel():
+            return
         self._serving.add(threading.get_ident())
         try:
             future.set_result(callback())
@@ -128,10 +140,6 @@ class CallbackQueue:
             raise
         finally:
             self._serving.discard(threading.get_ident())
-
-    def _notify(self) -> None:
-        with self._changed:
-            self._changed.notify_all()
 
 
 _loops: list[LoopThread] = []

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
 
@@ -569,8 +570,13 @@ class Consumer:
             Exception: A deserializer's exception, with the raw record as its `consumer_record` attribute. The position
                 stays at that record until the next poll, which continues after it. Seek to it to retry.
         """
-        take = self._collector.take_record
-        return await self._poll(take if deserialize else lambda: take(deserialize=False), timeout_ms)
+        self._cluster.check_loop()
+        self._collector.last_returned = None
+        if not self._is_closed and (self._group is None or self._group.try_poll()):
+            record = self._collector.take_record(deserialize)
+            if record is not None:  # a buffered record needs no second coroutine
+                return record
+        return await self._poll(partial(self._collector.take_record, deserialize), timeout_ms)
 
     async def batches(self) -> AsyncIterator[ConsumerBatch]:
         """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`."""
@@ -582,9 +588,11 @@ class Consumer:
 
     async def __anext__(self) -> ConsumerRecord:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
-        if self._group is None and not self._is_closed:  # a buffered record needs no second coroutine
-            self._cluster.check_loop()
-            if (record := self._collector.take_record()) is not None:
+        self._cluster.check_loop()
+        self._collector.last_returned = None
+        if not self._is_closed and (self._group is None or self._group.try_poll()):
+            record = self._collector.take_record()
+            if record is not None:  # as in `next_record`; a shared helper would cost a call per record
                 return record
         record = await self._poll(self._collector.take_record, None, ends_on_close=True)
         if record is None:

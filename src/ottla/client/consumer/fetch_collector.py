@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
-from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.serializers import Deserializer
 
@@ -18,12 +18,14 @@ from ottla.client.serializers import Deserializer
 class OpenBatch:
     """A decoded batch whose records from `index` on have not been returned."""
 
-    __slots__ = ("batch", "index", "state")
+    __slots__ = ("batch", "index", "last_index", "partition", "state", "topic")
 
     def __init__(self, state: PartitionState, batch: ConsumerBatch) -> None:
         self.state = state
         self.batch = batch
+        self.topic, self.partition = batch.partition
         self.index = 0
+        self.last_index = len(batch.records) - 1
 
 
 class FetchCollector:
@@ -58,21 +60,21 @@ class FetchCollector:
         state.position = batch.next_offset
         return replace(batch, records=batch.records[opened.index :]) if opened.index else batch
 
-    def take_record(self, *, deserialize: bool = True) -> ConsumerRecord | None:
+    def take_record(self, deserialize: bool = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call."""
         opened = self._opened = self._opened or self._unpark() or self._open_next()
         if opened is None:
             return None
-        state, rows = opened.state, opened.batch.records
-        row = rows[opened.index]
-        topic, partition = state.partition
-        # This bypasses the named tuple's constructor, which is a Python function and takes twice as long.
-        fields = (topic, partition, row.offset, row.timestamp, row.key, row.value, row.headers)
-        record = tuple.__new__(ConsumerRecord, fields)
-        self.last_returned = (state, state.seek_count, row.offset)
-        opened.index += 1
-        if opened.index < len(rows):
-            state.position = row.offset + 1
+        state, index = opened.state, opened.index
+        row = opened.batch.records[index]
+        offset = row.offset
+        record = new_tuple(
+            ConsumerRecord, (opened.topic, opened.partition, offset, row.timestamp, row.key, row.value, row.headers)
+        )
+        self.last_returned = (state, state.seek_count, offset)
+        if index < opened.last_index:
+            opened.index = index + 1
+            state.position = offset + 1
         else:
             state.position = opened.batch.next_offset
             self.forget(state)

@@ -144,13 +144,18 @@ class GroupConsumer:
 
     async def at_poll(self) -> None:
         """Let a pending rebalance or auto-commit run. Raises a listener's exception or a fatal membership error."""
-        self._gate.polls += 1
-        while self._gate.is_wanted or self._subscription_lock.locked():
+        while not self.try_poll():
             self._reject_listener("poll")
             await self._gate.pass_by()
             if self._subscription_lock.locked():
                 async with self._subscription_lock:
                     pass
+
+    def try_poll(self) -> bool:
+        """Like `at_poll`, but return False instead of waiting for a rebalance or a subscription change."""
+        self._gate.polls += 1
+        if self._gate.is_wanted or self._subscription_lock.locked():
+            return False
         if self._is_commit_due:
             self._commit_in_background()
         if self._listener_error is not None:
@@ -159,6 +164,7 @@ class GroupConsumer:
             raise self._failure
         if not self._settings.enable_auto_commit:
             self._polled_as = NON_MEMBER if self._membership is None else self._membership.identity
+        return True
 
     async def wait(self, change: Awaitable[bool]) -> bool:
         """Await `change` while counting as a poll in progress."""

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ottla.client.serializers import Deserializer
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
+
+new_tuple: Final = tuple.__new__
+"""Bypasses a named tuple's constructor, which is a Python function and takes twice as long."""
 
 
 class ConsumerRecord(NamedTuple):
@@ -51,4 +54,4 @@ def deserialized(
         vars(error)["consumer_record"] = record
         error.add_note(f"while deserializing offset {offset} of {topic}-{partition}; the next poll skips this record")
         raise
-    return ConsumerRecord(topic, partition, offset, timestamp_ms, key, value, headers)
+    return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))

@@ -15,7 +15,7 @@ from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, GroupMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import Assigner, GroupSettings, PollGate
-from ottla.client.group.offsets import MemberIdentity
+from ottla.client.group.offsets import MemberIdentity, cached_identity
 from ottla.client.metadata import by_topic
 from ottla.errors import (
     FencedInstanceId,
@@ -80,7 +80,7 @@ class ClassicMembership:
 
     @property
     def identity(self) -> MemberIdentity:
-        return MemberIdentity(self._member_id, self._generation_id, self._settings.group_instance_id)
+        return cached_identity(self._member_id, self._generation_id, self._settings.group_instance_id)
 
     # ---- lifecycle
 

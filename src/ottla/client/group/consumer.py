@@ -16,7 +16,7 @@ from uuid import uuid4
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import Assigner, GroupSettings, PollGate
-from ottla.client.group.offsets import MemberIdentity
+from ottla.client.group.offsets import MemberIdentity, cached_identity
 from ottla.errors import (
     FencedMemberEpoch,
     KafkaError,
@@ -66,7 +66,7 @@ class ConsumerMembership:
 
     @property
     def identity(self) -> MemberIdentity:
-        return MemberIdentity(self._member_id, self._epoch or -1, self._settings.group_instance_id)
+        return cached_identity(self._member_id, self._epoch or -1, self._settings.group_instance_id)
 
     # ---- lifecycle
 

@@ -284,12 +284,15 @@ class Producer:
         queues = self._topics.get(topic)
         if queues is None or queues.info is not self._cluster.topics.get(topic):
             queues = await self._queues_of(topic)
-        value = None if value is None else self._value_serializer(value)
-        if key is not None:
+        if value is not None and (type(value) is not bytes or self._value_serializer is not as_bytes):
+            value = self._value_serializer(value)
+        if key is not None and (type(key) is not bytes or self._key_serializer is not as_bytes):
             key = self._key_serializer(key)
         is_sticky = partition is None and key is None and self._partitioner is None
         if partition is None:
-            partition = self._partition_for(queues, key, value)
+            partition = queues.sticky.partition
+            if not is_sticky or partition < 0:
+                partition = self._partition_for(queues, key, value)
         if not 0 <= partition < len(queues.queues):
             raise UnknownTopicOrPartition(
                 f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
@@ -305,8 +308,8 @@ class Producer:
         delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
         if delivery is None:
             delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
-        if is_sticky:
-            self._count_sticky(queues, queue, len(value) if value is not None else 0)
+        if is_sticky and queues.sticky.count(len(value or b""), batch_is_full=bool(queue.waiting) or not queue.open):
+            queues.draw()
         return delivery
 
     async def send_and_wait(
@@ -481,12 +484,7 @@ class Producer:
             return self._partitioner(queues.info.name, key, value, len(queues.queues))
         if key is not None:
             return partition_for_key(key, len(queues.info.partitions))
-        partition = queues.sticky.partition
-        return partition if 0 <= partition < len(queues.queues) else queues.draw()
-
-    def _count_sticky(self, queues: TopicQueues, queue: PartitionQueue, size_bytes: int) -> None:
-        if queues.sticky.count(size_bytes, batch_is_full=bool(queue.waiting) or queue.open is None):
-            queues.draw()
+        return queues.draw()
 
     async def _append_blocking(
         self,

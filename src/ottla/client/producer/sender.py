@@ -180,7 +180,8 @@ class Sender:
         self._cluster = cluster
         self._accumulator = accumulator
         self._settings = settings
-        self._is_woken = False
+        self.is_woken = False
+        """Whether a send pass is scheduled."""
         self._is_closed = False
         self._in_flight: defaultdict[Connection, int] = defaultdict(int)
         self._timer: asyncio.TimerHandle | None = None
@@ -193,15 +194,10 @@ class Sender:
             cluster, accumulator, self._sequencing, refresh=self._readiness.refresh, on_failure=on_failure
         )
 
-    @property
-    def is_woken(self) -> bool:
-        """Whether a send pass is scheduled."""
-        return self._is_woken
-
     def wake(self) -> None:
         """Schedule a send pass."""
-        if not self._is_woken and not self._is_closed:
-            self._is_woken = True
+        if not self.is_woken and not self._is_closed:
+            self.is_woken = True
             asyncio.get_running_loop().call_soon(self._pump)
 
     async def close(self) -> None:
@@ -225,7 +221,7 @@ class Sender:
     # ---- one pass
 
     def _pump(self) -> None:
-        self._is_woken = False
+        self.is_woken = False
         if self._is_closed:
             return
         if self._expiry_timer is None:
