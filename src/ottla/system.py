@@ -130,7 +130,7 @@ def send_header(socket_descriptor: int, data: bytes) -> int:
 
     Returns the number of bytes sent. The caller writes the rest normally, which also reports any error.
     """
-    if not _IS_LINUX:
+    if not _IS_LINUX or not hasattr(socket, "MSG_MORE"):
         return 0
     borrowed = socket.SocketType(socket.AF_UNSPEC, _NON_BLOCKING_STREAM, 0, socket_descriptor)
     try:

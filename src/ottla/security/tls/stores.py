@@ -10,7 +10,6 @@ import re
 import secrets
 import shlex
 import ssl
-import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -23,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from ottla.config.files import read_file
 from ottla.config.values import ConfigError
+from ottla.system import anonymous_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
@@ -161,8 +161,8 @@ def _key_store(setting: str, key: PrivateKeyTypes | None, certificates: list[x50
 @contextmanager
 def _temporary_file(content: bytes) -> Iterator[str]:
     """Yield the path of a file with `content`. On Linux this needs no writable directory."""
-    in_memory = sys.platform == "linux" and hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd")
-    with open(os.memfd_create("key"), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
+    in_memory = os.path.isdir("/proc/self/fd")
+    with open(anonymous_file(), "wb") if in_memory else tempfile.NamedTemporaryFile() as file:
         file.write(content)
         file.flush()
         yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name

@@ -148,7 +148,7 @@ class LogDirectory:
 
     def has_path(self, path: str) -> bool:
         """True if `path` is this directory's configured, absolute or resolved path."""
-        return path == self.path or os.path.normpath(path) in (os.path.abspath(self.path), os.path.realpath(self.path))
+        return path in (self.path, os.path.abspath(self.path), os.path.realpath(self.path))
 
     def release(self) -> None:
         """Release the lock."""
