@@ -47,7 +47,7 @@ def check_usable(log: PartitionLog) -> None:
         try:
             batches = list(split_any(data))
         except CorruptMessage as error:
-            assert "has magic" in str(error)
+            assert "batch magic" in str(error)
             break
         assert batches, f"nothing at {position} of {log.log_end_offset}"
         assert all(batch.is_crc_valid() for batch in batches)

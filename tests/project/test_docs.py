@@ -202,6 +202,8 @@ def test_the_examples_of_all_commands_work(
         if path == "console":  # keeps running; see tests/console/test_commands.py
             continue
         for line in example_lines(context):
+            if "--share-group" in line:  # follows a queue until interrupted; docs/how-to/queues.md runs one
+                continue
             assert run_example(reader, line, monkeypatch) == 0, f"{path}: {line}\n{capsys.readouterr().err}"
 
 
