@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
+from ottla.broker.broker import Broker
 from ottla.broker.membership import LocalMembership
 from ottla.broker.metadata.control import (
     kraft_version_body,
@@ -26,8 +27,8 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Offload, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
-from ottla.errors import KafkaError
-from ottla.model import TopicId, TopicPartition, format_uuid
+from ottla.errors import KafkaError, KafkaStorageError
+from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
 from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
@@ -146,6 +147,20 @@ class LocalEngine:
     def abandon(self) -> None:
         """Make `close` release the directories without writing anything, as a crash does."""
         self._is_recovered = False
+
+    def resign_transaction_coordinators(self, broker: Broker) -> None:
+        """At shutdown, leave the shards that have open transactions without a leader.
+
+        Kafka would otherwise resume them before it has registered. Its registration briefly leaves all partitions
+        without a leader, and it then completes a transaction without markers, taking the partitions for deleted.
+        """
+        topic = broker.find_topic(TRANSACTION_TOPIC)
+        if topic is None or self._is_read_only or not self._is_recovered:
+            return
+        with suppress(KafkaStorageError):  # a failed disk must not prevent the shutdown
+            for shard in broker.transactions.shards.loaded():
+                if shard.open_transactions():
+                    self._metadata.resign(topic.topic_id, shard.log.shard.partition)
 
     async def close(self) -> None:
         if self._is_recovered:

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from ottla.broker.metadata.control import kraft_version_level, quorum_voter
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.decision import Committed, Decide, ResultT
+from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS
 from ottla.broker.metadata.quorum import QuorumImage
 from ottla.broker.metadata.records import (
     AbortTransactionRecord,
@@ -26,6 +27,7 @@ from ottla.broker.metadata.registration import (
     bootstrap_records,
     leadership_records,
     registration_record,
+    resignation_record,
     unfence_record,
 )
 from ottla.broker.metadata.snapshot_timer import SnapshotTimer
@@ -163,6 +165,12 @@ class LocalController(MetadataController):
         recorded = self._state.recorded_partition(topic_id, partition)
         assert recorded is not None, "a raised epoch belongs to a partition"
         return self._append(leadership_records(topic_id, recorded, self._identity.node_id), needs_space=True)
+
+    def resign(self, topic_id: TopicId, partition: int) -> None:
+        """Record at shutdown that a partition has no leader. Raises `KafkaStorageError`."""
+        self.write_leader_epoch(topic_id, partition)
+        uses_elr = ELIGIBLE_LEADER_REPLICAS in self._state.features
+        self._append([resignation_record(topic_id, partition, self._identity.node_id, uses_elr=uses_elr)])
 
     def _append(self, records: Sequence[MetadataRecord], *, needs_space: bool = False) -> Ticket:
         if needs_space and not self._store.has_space():

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ottla.broker.metadata.create_topics import config_records
 from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS, FORMAT_LEVELS, SUPPORTED_FEATURES
-from ottla.broker.metadata.image import ListenerImage, PartitionImage
+from ottla.broker.metadata.image import NO_LEADER, ListenerImage, PartitionImage
 from ottla.broker.metadata.partition_records import startup_epoch_increment
 from ottla.broker.metadata.records import (
     BeginTransactionRecord,
@@ -101,3 +101,11 @@ def leadership_records(topic_id: TopicId, recorded: PartitionImage, node_id: int
     )
     again = PartitionChangeRecord(partition_id=recorded.partition, topic_id=topic_id, leader=node_id)
     return [taken_over, *[again] * (startup_epoch_increment(recorded) - 1)]
+
+
+def resignation_record(topic_id: TopicId, partition: int, node_id: int, *, uses_elr: bool) -> PartitionChangeRecord:
+    """Return the record with which Kafka's controlled shutdown leaves a partition's only replica without leadership."""
+    record = PartitionChangeRecord(partition_id=partition, topic_id=topic_id, leader=NO_LEADER)
+    if uses_elr:
+        record.isr, record.eligible_leader_replicas, record.last_known_elr = [], [node_id], [node_id]
+    return record
