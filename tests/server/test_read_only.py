@@ -43,6 +43,7 @@ from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.storage.harness import GOLDEN
 from tests.storage.logdir.test_directories import ADOPTED, CASES, digest, expectation, log_directories, partitions_of
+from tests.support.abandoned import close_abandoned_files  # noqa: F401 (an autouse fixture)
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all
 from tests.support.process import READY, SECONDS, TERM, refused, started
 from tests.support.wire import Room, batch, batches_of, room_at
