@@ -28,6 +28,8 @@ from ottla.system import send_file, send_header
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
+UNCOPIED_FROM_BYTES: Final = 128 * 1024
+"""From this size, a separate write of records in memory costs less than joining them with their header."""
 CHUNK_BYTES: Final = 64 * 1024
 WARM_BYTES: Final = 1024 * 1024
 EARLY_BYTES: Final = 4096
@@ -267,6 +269,12 @@ class Stream(asyncio.BufferedProtocol):
         queue = self._queue
         while queue and not self._is_paused:
             part = queue[0]
+            if isinstance(part, memoryview) and len(part) >= UNCOPIED_FROM_BYTES:
+                self._write_header(b"".join(gathered))
+                gathered = []
+                self._transmit(part)
+                queue.popleft()
+                continue
             if isinstance(part, (bytes, memoryview)):
                 gathered.append(part)
                 queue.popleft()
@@ -298,7 +306,7 @@ class Stream(asyncio.BufferedProtocol):
             self._transmit(b"".join(gathered))
 
     def _write_header(self, data: bytes) -> None:
-        """Write the bytes before a file span. As a packet of their own, they would wake the client a second time."""
+        """Write the bytes before large records. As a packet of their own, they would wake the client a second time."""
         transport = self._transport
         assert transport is not None
         if self._encryption is None and not transport.is_closing() and not transport.get_write_buffer_size():
