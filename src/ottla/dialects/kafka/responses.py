@@ -63,6 +63,9 @@ class RequestContext:
         self.authorizer: Authorizer | None = broker.authorizer
         self.last_denial: object = None
         """The request's last logged denial, so that the partitions of a topic cause one log line."""
+        self._writable_topic = ""
+        self._writable_by = ""
+        self._writable_version = -1
         self.quota: ConnectionQuota | None = None
         """None until the cluster has a client quota."""
         self.is_disconnected = False
@@ -77,6 +80,19 @@ class RequestContext:
     @property
     def listener_name(self) -> str:
         return self.peer.listener_name
+
+    def may_write(self, topic: str) -> bool:
+        """Like `allows` for the Produce fast path: remembers the last permitted topic until the ACLs change."""
+        authorizer = self.authorizer
+        if authorizer is None:
+            return True
+        is_current = self._writable_version == authorizer.version and self._writable_by == self.principal
+        if is_current and self._writable_topic == topic:
+            return True
+        if not self.allows(Operation.WRITE, Resource.TOPIC, topic, log=False):
+            return False
+        self._writable_topic, self._writable_by, self._writable_version = topic, self.principal, authorizer.version
+        return True
 
     def allows(self, operation: Operation, resource: Resource, name: str = CLUSTER_NAME, *, log: bool = True) -> bool:
         """Whether the connection's principal may perform an operation; always true without an authorizer.

@@ -11,7 +11,6 @@ from typing import Final, final
 
 from librt.strings import BytesWriter
 
-from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.clock import Timer
@@ -157,7 +156,7 @@ def _find_partition(request: OneBatch, context: RequestContext) -> Partition | N
         topic = None if name is None else context.broker.find_topic(name)
     if topic is None or topic.is_internal or not 0 <= request.partition < len(topic.partitions):
         return None
-    if context.authorizer is not None and not context.allows(Operation.WRITE, Resource.TOPIC, topic.name, log=False):
+    if not context.may_write(topic.name):
         return None
     partition = topic.partitions[request.partition]
     if request.is_compressed and partition.rules.codec is not None:  # recompression is too slow for a run
