@@ -247,8 +247,7 @@ class Server:
         if self.metrics is not None:
             await self.metrics.close()
         if self._broker is not None:
-            if isinstance(self._engine, LocalEngine):
-                self._engine.resign_transaction_coordinators(self._broker)
+            self._engine.resign_coordinators(self._broker)
             self._broker.close_coordinators()
         await self._engine.close()
         if self._broker is not None:

@@ -43,7 +43,7 @@ from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.storage.harness import GOLDEN
 from tests.storage.logdir.test_directories import ADOPTED, CASES, digest, expectation, log_directories, partitions_of
-from tests.support.abandoned import close_abandoned_files  # noqa: F401 (an autouse fixture)
+from tests.support.abandoned import open_files
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all
 from tests.support.process import READY, SECONDS, TERM, refused, started
 from tests.support.wire import Room, batch, batches_of, room_at
@@ -73,6 +73,7 @@ def state_of(directory: Path) -> dict[str, tuple[object, ...]]:
 @asynccontextmanager
 async def served(directories: list[Path], **settings: str) -> AsyncIterator[Room]:
     properties = {"log.dirs": ",".join(map(str, directories)), "listeners": "PLAINTEXT://127.0.0.1:0", **settings}
+    files_before = open_files()
     server = Server(BrokerConfig.from_properties(properties), is_read_only=True)
     await server.start()
     try:
@@ -80,6 +81,7 @@ async def served(directories: list[Path], **settings: str) -> AsyncIterator[Room
             yield room
     finally:
         await server.stop()
+    assert open_files() <= files_before
 
 
 async def read_records(room: Room, topic: str, number: int, position: int) -> list[tuple[int, str | None]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
+from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
@@ -56,6 +57,9 @@ class Engine(Protocol):
 
     def jafka_logs(self) -> ByteLogs:
         """Return the logs that Jafka listeners serve. Raises `StartError` if the engine does not support them."""
+
+    def resign_coordinators(self, broker: Broker) -> None:
+        """Record what the next leader of the coordinators needs. Called at shutdown, before their shards unload."""
 
     async def close(self) -> None:
         """Make all data durable and release it. Also called after any failed startup step."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from typing import TYPE_CHECKING
 
+from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
 from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
@@ -87,6 +88,9 @@ class ClusterEngine:
 
     def jafka_logs(self) -> ByteLogs:
         raise StartError("a cluster cannot serve Jafka's protocol")
+
+    def resign_coordinators(self, broker: Broker) -> None:
+        """The control plane has handed the shards over already."""
 
     async def close(self) -> None:
         await self._cleanup.aclose()

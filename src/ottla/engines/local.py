@@ -148,7 +148,7 @@ class LocalEngine:
         """Make `close` release the directories without writing anything, as a crash does."""
         self._is_recovered = False
 
-    def resign_transaction_coordinators(self, broker: Broker) -> None:
+    def resign_coordinators(self, broker: Broker) -> None:
         """At shutdown, leave the shards that have open transactions without a leader.
 
         Kafka would otherwise resume them before it has registered. Its registration briefly leaves all partitions
@@ -166,11 +166,12 @@ class LocalEngine:
         if self._is_recovered:
             self._log.prepare_close()
             await self.wait_until_idle()
-        if self._is_recovered and not self._is_read_only:
-            self._log.close(self._metadata.broker_epoch)
-        else:
-            for directory in self._log.all_directories:
-                directory.release()
+            if not self._is_read_only:
+                self._log.close(self._metadata.broker_epoch)
+                return
+            self._log.close_files()
+        for directory in self._log.all_directories:
+            directory.release()
 
     def _check_directories_exist(self) -> None:
         for path in self._config.log_dirs:

@@ -208,6 +208,10 @@ class LogManager:
         is_idle = not self._flusher.running and not self._background.running
         shut_down(self.loader, self.formats.loaded(), self._checkpointer, broker_epoch, is_idle)
 
+    def close_files(self) -> None:
+        """Close the segment files without writing anything. No background work may be pending."""
+        self._context.open_files.close_idle()
+
     def checkpoint(self) -> None:
         """Write the offset checkpoints now. Raises `OSError`."""
         self._checkpointer.write_now()

@@ -111,7 +111,7 @@ class OpenFiles:
         try:
             file = self._filesystem.open(segment_file.path, create=True)
         except OSError as error:
-            if not is_out_of_descriptors(error) or not self._close_idle():
+            if not is_out_of_descriptors(error) or not self.close_idle():
                 raise
             file = self._filesystem.open(segment_file.path, create=True)
         self._count += 1
@@ -123,7 +123,7 @@ class OpenFiles:
     def note_closed(self) -> None:
         self._count -= 1
 
-    def _close_idle(self) -> bool:
+    def close_idle(self) -> bool:
         """Close every file that is not leased. Returns True if any was closed."""
         before = self._count
         for known in [known for known in self._order if known.is_open]:
