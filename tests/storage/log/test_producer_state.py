@@ -165,3 +165,19 @@ def test_many_producers_stay_small_and_survive_a_snapshot_of_several_chunks():
 
     assert used / count < 300
     assert describe_producers(decode_snapshot(encode_snapshot(producers))) == describe_producers(producers)
+
+
+def test_producers_expire_on_time_after_a_scan_a_load_and_an_older_batch():
+    def left_at(producers, now_ms):
+        producers.expire(now_ms)
+        return [state.producer_id for state in producers]
+
+    written, loaded = ProducerStates(100), ProducerStates(100)
+    for number in (1, 2, 3, 4):
+        written.update(BatchMetadata(number, 0, 0, number, number, 10 * number, False))
+    loaded.load(decode_snapshot(encode_snapshot(written)), 0)
+
+    for producers in (written, loaded):
+        assert [left_at(producers, now_ms) for now_ms in (109, 110, 120)] == [[1, 2, 3, 4], [2, 3, 4], [3, 4]]
+        producers.update(BatchMetadata(4, 0, 1, 5, 5, 0, False))
+        assert left_at(producers, 120) == [3]

@@ -40,13 +40,16 @@ RETAINED_BATCHES: Final = 5
 MAX_SEQUENCE: Final = 2**31 - 1
 NO_COORDINATOR_EPOCH: Final = -1
 
+_CLIENT: Final = AppendOrigin.CLIENT  # looking up an enum member is slow
+_REPLICATION: Final = AppendOrigin.REPLICATION
+
 _BATCH: Final = struct.Struct(">iqiq")
 """The fields of a `ProducedBatch`."""
 _BATCH_BYTES: Final = 24
 _LAST_OFFSET_AT: Final = 4
-_TIMESTAMP_AT: Final = 16
 _NO_BATCH: Final = _BATCH.pack(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP_MS)
 
+_NO_OLDEST_MS: Final = 2**61
 _SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024
 _SNAPSHOT_VERSION: Final = 1
 _SNAPSHOT_HEAD: Final = struct.Struct(">hI")
@@ -61,6 +64,7 @@ class CorruptSnapshot(ValueError):
 
 
 @final
+@mypyc_attr(acyclic=True)
 class BatchMetadata:
     """The header fields that producer state needs, with the batch's assigned offsets."""
 
@@ -180,7 +184,9 @@ class ProducerState:
         """Write the fields of `_SNAPSHOT_ENTRY`. `Struct.pack` would make a segment roll several times slower."""
         write_i64_be(out, self.producer_id)
         write_i16_be(out, self.producer_epoch)
-        out.write((self.packed_batches or _NO_BATCH)[:_TIMESTAMP_AT])
+        last_batch = self.packed_batches if len(self.packed_batches) else _NO_BATCH
+        write_i64_be(out, read_i64_be(last_batch, 0))  # its first 16 bytes, without allocating a slice
+        write_i64_be(out, read_i64_be(last_batch, 8))
         write_i64_be(out, self.last_timestamp_ms)
         write_i32_be(out, self.coordinator_epoch)
         write_i64_be(out, NO_OFFSET if self.current_txn_first_offset is None else self.current_txn_first_offset)
@@ -210,11 +216,13 @@ def follows(batch: BatchMetadata, before: BatchMetadata) -> bool:
 class ProducerStates:
     """All producers of one log."""
 
-    __slots__ = ("_open_txns", "_producers", "_unstable_txns", "expiration_ms")
+    __slots__ = ("_oldest_timestamp_ms", "_open_txns", "_producers", "_unstable_txns", "expiration_ms")
 
     def __init__(self, expiration_ms: int) -> None:
         self.expiration_ms = expiration_ms
         self._producers: dict[int, ProducerState] = {}
+        self._oldest_timestamp_ms = _NO_OLDEST_MS
+        """No producer's last timestamp is lower, so that `expire` can usually skip its scan."""
         self._open_txns: dict[int, int] = {}
         """Producer id to the first offset of its open transaction, oldest first."""
         self._unstable_txns: dict[int, int] = {}
@@ -251,14 +259,14 @@ class ProducerStates:
         state = self._producers.get(batch.producer_id)
         if state is None:
             state = ProducerState(batch.producer_id)
-        if origin is AppendOrigin.CLIENT:
+        if origin is _CLIENT:
             last_sequence = add_to_sequence(batch.base_sequence, batch.last_offset - batch.base_offset)
             duplicate = state.find_duplicate(batch.producer_epoch, batch.base_sequence, last_sequence)
             if duplicate is not None:
                 return duplicate
-        if origin is not AppendOrigin.REPLICATION:
+        if origin is not _REPLICATION:
             check_epoch(state, batch.producer_epoch)
-        if origin is AppendOrigin.CLIENT:
+        if origin is _CLIENT:
             check_sequence(state, batch.producer_epoch, batch.base_sequence)
         if state.current_txn_first_offset is not None and not batch.is_transactional:
             raise InvalidTxnState(
@@ -284,12 +292,10 @@ class ProducerStates:
 
     def update(self, batch: BatchMetadata) -> None:
         """Apply an appended data batch."""
-        state = self._get_or_create(batch.producer_id)
-        state.enter_epoch(batch.producer_epoch)
+        state = self._note_activity(batch)
         offset_delta = batch.last_offset - batch.base_offset
         last_sequence = add_to_sequence(batch.base_sequence, offset_delta)
         state.add_batch(last_sequence, batch.last_offset, offset_delta, batch.max_timestamp_ms)
-        state.last_timestamp_ms = batch.max_timestamp_ms
         if batch.is_transactional and state.current_txn_first_offset is None:
             state.current_txn_first_offset = batch.base_offset
             self._open_txns[batch.producer_id] = batch.base_offset
@@ -300,18 +306,14 @@ class ProducerStates:
         An unknown producer may start at any sequence, so its second batch could otherwise overtake the first.
         """
         if batch.base_sequence == 0 and batch.producer_id not in self._producers:
-            state = self._get_or_create(batch.producer_id)
-            state.enter_epoch(batch.producer_epoch)
-            state.last_timestamp_ms = batch.max_timestamp_ms
+            self._note_activity(batch)
 
     def end_txn(self, batch: BatchMetadata, marker: EndTransactionMarker) -> CompletedTxn | None:
         """Apply an appended marker. Returns the transaction that it ended, if one was open."""
-        state = self._get_or_create(batch.producer_id)
-        state.enter_epoch(batch.producer_epoch)
+        state = self._note_activity(batch)
         first_offset = state.current_txn_first_offset
         state.current_txn_first_offset = None
         state.coordinator_epoch = marker.coordinator_epoch
-        state.last_timestamp_ms = batch.max_timestamp_ms
         if first_offset is None:
             return None
         return CompletedTxn(batch.producer_id, first_offset, batch.base_offset, marker.type == ControlType.ABORT)
@@ -332,8 +334,17 @@ class ProducerStates:
 
     def expire(self, now_ms: int) -> None:
         """Expire inactive producers that have no open transaction."""
-        for state in [state for state in self if self._is_expired(state, now_ms)]:
-            del self._producers[state.producer_id]
+        if now_ms - self._oldest_timestamp_ms < self.expiration_ms:
+            return
+        self._oldest_timestamp_ms = _NO_OLDEST_MS
+        expired: list[int] = []
+        for state in self._producers.values():
+            if self._is_expired(state, now_ms):
+                expired.append(state.producer_id)
+            else:
+                self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, state.last_timestamp_ms)
+        for producer_id in expired:
+            del self._producers[producer_id]
 
     def clear(self) -> None:
         self._producers.clear()
@@ -347,6 +358,7 @@ class ProducerStates:
             if self._is_expired(state, now_ms):
                 continue
             self._producers[state.producer_id] = state
+            self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, state.last_timestamp_ms)
             if state.current_txn_first_offset is not None:
                 self._open_txns[state.producer_id] = state.current_txn_first_offset
         self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
@@ -354,10 +366,14 @@ class ProducerStates:
     def _is_expired(self, state: ProducerState, now_ms: int) -> bool:
         return state.current_txn_first_offset is None and now_ms - state.last_timestamp_ms >= self.expiration_ms
 
-    def _get_or_create(self, producer_id: int) -> ProducerState:
-        state = self._producers.get(producer_id)
+    def _note_activity(self, batch: BatchMetadata) -> ProducerState:
+        """Return the state of a batch's producer, created if necessary, with the batch's epoch and timestamp."""
+        state = self._producers.get(batch.producer_id)
         if state is None:
-            state = self._producers[producer_id] = ProducerState(producer_id)
+            state = self._producers[batch.producer_id] = ProducerState(batch.producer_id)
+        state.enter_epoch(batch.producer_epoch)
+        state.last_timestamp_ms = batch.max_timestamp_ms
+        self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, batch.max_timestamp_ms)
         return state
 
 
