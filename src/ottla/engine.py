@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, final
 
+from mypy_extensions import mypyc_attr
+
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError
 from ottla.model import NO_PRODUCER_ID, AppendOrigin, ProducerIdentity, TopicId, TopicPartition, TxnMarker
@@ -155,6 +157,7 @@ class ReadResult:
 
 
 @final
+@mypyc_attr(acyclic=True)
 class LogOffsets:
     """The four offsets of a log."""
 
@@ -235,6 +238,7 @@ class LogDirectoryInfo(NamedTuple):
 
 
 @final
+@mypyc_attr(acyclic=True)
 class ReadLimit:
     """The size and offset limits of a read."""
 

@@ -36,7 +36,7 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.records.builder import BatchBuilder
-from ottla.storage.log.reader import SPAN_FROM_BYTES
+from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.storage.harness import ManualOffload
 from tests.support.turns import BusyClock

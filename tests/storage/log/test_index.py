@@ -157,3 +157,18 @@ def test_an_entry_that_has_no_place_leaves_nothing_behind(tmp_path: Path) -> Non
 
     assert offsets.entries() == [(16, 2**31 - 1)]
     assert times.entries() == [(8, 9 + 2**31)]
+
+
+def test_lookups_cover_stored_and_added_entries(tmp_path):
+    offsets, times = offset_index(tmp_path), time_index(tmp_path)
+    rows = [(n * 0x0FFF_FF81, n * 0x0F80_8080, n * 0x0FFF_FFFF_8000_0080) for n in range(1, 8)]
+    for count, (offset, position, timestamp_ms) in enumerate(rows):
+        if count == 3:
+            offsets.store()
+            times.store()
+        offsets.append(offset, position)
+        times.maybe_append(timestamp_ms, offset)
+
+    for offset, position, timestamp_ms in rows:
+        assert offsets.lookup(offset + 1) == (offset, position)
+        assert times.lookup(timestamp_ms + 1) == (timestamp_ms, offset)

@@ -20,8 +20,8 @@ from ottla.storage.fs.file_cache import SegmentSpan
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import encode_snapshot
-from ottla.storage.log.reader import SPAN_FROM_BYTES
 from ottla.storage.log.recovery import LoadPoint
+from ottla.storage.log.segment import SPAN_FROM_BYTES
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from tests.storage.harness import UNCLEAN, FailingFileSystem, make_batch, make_host, open_log, take_bytes

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +18,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import find_timestamp
-from tests.storage.harness import golden_lines, make_batch
+from tests.storage.harness import golden_lines, make_batch, open_log
 
 FILES = LocalFileSystem()
 CASES = [case for case in golden_lines("indexes") if case["kind"] == "segment"]
@@ -180,3 +183,30 @@ def test_read_of_a_file_that_is_no_log_is_a_storage_error(tmp_path: Path) -> Non
     segment.forget_tail()
     with pytest.raises(KafkaStorageError, match="invalid batch"):
         segment.read(1, ReadLimit(1000, 3, at_least_one_batch=True))
+
+
+@pytest.mark.parametrize("index_interval_bytes", [0, 4096])
+def test_indexed_reads_return_the_same_bytes_as_reads_of_the_tail(tmp_path, index_interval_bytes):
+    log = open_log(tmp_path, LogConfig(index_interval_bytes=index_interval_bytes))
+    for size_bytes in (5, 8000, 8000, 5, 5, 8000, 3000, 15_000, 5, 8000, 8000):
+        log.append(make_batch(2, value=bytes(size_bytes)), leader_epoch=0)
+    cases = list(product(range(22), (0, 10, 16_000, 20_000, 32_000), (6, 22), (False, True)))
+    from_tail = [log.read(offset, ReadLimit(*limit)).spans for offset, *limit in cases]
+
+    log.active.forget_tail()
+
+    assert [log.read(offset, ReadLimit(*limit)).spans for offset, *limit in cases] == from_tail
+    log.close()
+
+
+def test_a_small_fetch_of_an_indexed_batch_takes_one_read(tmp_path, monkeypatch):
+    log = open_log(tmp_path)
+    batches = [make_batch(value=bytes(17_000)) for _ in range(4)]
+    for batch in batches:
+        log.append(batch, leader_epoch=0)
+    log.active.forget_tail()
+    monkeypatch.setattr(os, "pread", Mock(wraps=os.pread))
+
+    assert log.read(2, ReadLimit(16_384, 4, True)).spans == (batches[2],)
+    assert os.pread.call_count == 1
+    log.close()

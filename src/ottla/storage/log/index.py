@@ -13,23 +13,21 @@ are not preallocated; recovery rebuilds them. They are trusted after a clean shu
 from __future__ import annotations
 
 import operator
-import struct
 import sys
 from abc import ABC, abstractmethod
 from array import array
 from itertools import islice
 from typing import Final, NamedTuple
 
-from librt.strings import BytesWriter, write_i32_be, write_i64_be
-from mypy_extensions import i32
+from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
+from mypy_extensions import i32, i64
 
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.fs.files import FileSystem
 
-_OFFSET_ENTRY: Final = struct.Struct(">ii")
 _OFFSET_ENTRY_BYTES: Final = 8
-_TIME_ENTRY: Final = struct.Struct(">qi")
-_WARM_ENTRIES: Final = 8192 // _OFFSET_ENTRY.size
+_TIME_ENTRY_BYTES: Final = 12
+_WARM_ENTRIES: Final = 8192 // _OFFSET_ENTRY_BYTES
 """The tail of an index that Kafka searches first, because it is most likely cached."""
 MAX_RELATIVE_OFFSET: Final = 2**31 - 1
 MAX_POSITION: Final = 2**31 - 1
@@ -52,11 +50,6 @@ class TimestampPosition(NamedTuple):
 
     timestamp_ms: int
     offset: int
-
-
-def _read_int32(data: bytearray, at: int) -> int:
-    """Read a signed big-endian number without the tuple that `Struct.unpack_from` allocates."""
-    return ((data[at] ^ 0x80) << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]) - (1 << 31)
 
 
 class _IndexFile(ABC):
@@ -84,7 +77,7 @@ class _IndexFile(ABC):
         self._filesystem = filesystem
         self._base_offset = base_offset
         self._entry_bytes = entry_bytes
-        self._stored = bytearray()
+        self._stored = b""
         self._added: BytesWriter | None = None  # entries after `_stored`; cheaper to append to
         self._is_dirty = False
         self._count = 0
@@ -98,14 +91,23 @@ class _IndexFile(ABC):
         return self._count
 
     @property
-    def _entries(self) -> bytearray:
-        """All entries in file format."""
+    def _entries(self) -> bytes:
+        """All entries in file format. This may copy them, so lookups use `_int32_at`."""
         if self._added is not None:
             self._stored += self._added.getvalue()
             self._added = None
         return self._stored
 
-    def _replace(self, entries: bytearray) -> None:
+    def _int32_at(self, at: i64) -> i64:
+        """Return the signed number at a position in the entries."""
+        added = self._added
+        if added is None or at < len(self._stored):
+            return i64(read_i32_be(self._stored, at))
+        at -= len(self._stored)
+        high = (i64(added[at]) ^ 0x80) - 0x80
+        return high << 24 | i64(added[at + 1]) << 16 | i64(added[at + 2]) << 8 | i64(added[at + 3])
+
+    def _replace(self, entries: bytes) -> None:
         self._stored = entries
         self._added = None
         self._note_entries()
@@ -136,7 +138,7 @@ class _IndexFile(ABC):
         """Read the file. Raises `CorruptIndex`, `OSError`."""
         data = self._filesystem.read(self.path)
         self._is_dirty = False
-        self._replace(bytearray(data[: len(data) - len(data) % self._entry_bytes]))
+        self._replace(data[: len(data) - len(data) % self._entry_bytes])
         if len(data) % self._entry_bytes:
             raise CorruptIndex(f"{self.path} has {len(data)} bytes, not a multiple of {self._entry_bytes}")
         self.sanity_check()
@@ -147,12 +149,12 @@ class _IndexFile(ABC):
 
     def clear(self) -> None:
         self._is_dirty = True
-        self._replace(bytearray())
+        self._replace(b"")
 
     def unload(self) -> None:
         """Free the entries until the next `load`."""
         self._is_dirty = False
-        self._replace(bytearray())
+        self._replace(b"")
 
     def store(self) -> None:
         """Write the file if it is missing or out of date."""
@@ -185,12 +187,12 @@ class OffsetIndex(_IndexFile):
     __slots__ = ("_last_offset",)
 
     def __init__(self, filesystem: FileSystem, path: str, base_offset: int, max_size_bytes: int) -> None:
-        super().__init__(filesystem, path, base_offset, max_size_bytes, _OFFSET_ENTRY.size)
+        super().__init__(filesystem, path, base_offset, max_size_bytes, _OFFSET_ENTRY_BYTES)
         self._last_offset = base_offset
 
     def __getitem__(self, slot: int) -> OffsetPosition:
-        relative_offset, position = _OFFSET_ENTRY.unpack_from(self._entries, slot * _OFFSET_ENTRY.size)
-        return OffsetPosition(self._base_offset + relative_offset, position)
+        at = slot * _OFFSET_ENTRY_BYTES
+        return OffsetPosition(self._base_offset + int(self._int32_at(at)), self._int32_at(at + 4))
 
     @property
     def is_full(self) -> bool:
@@ -227,17 +229,20 @@ class OffsetIndex(_IndexFile):
         count = self._count_up_to(offset)
         return self[count - 1] if count else OffsetPosition(self._base_offset, 0)
 
-    def position_at_or_above(self, offset: int) -> int:
-        """Return the position of the first entry at or above `offset`, or -1."""
+    def range_at_or_above(self, offset: int, log_bytes: int) -> tuple[int, int]:
+        """Return the positions of the first two entries at or above `offset`, with `log_bytes` for a missing one."""
         slot = self._count_up_to(offset - 1)
-        return _read_int32(self._entries, slot * _OFFSET_ENTRY_BYTES + 4) if slot < self._count else -1
+        return self._position_at(slot, log_bytes), self._position_at(slot + 1, log_bytes)
+
+    def _position_at(self, slot: int, default: int) -> int:
+        return int(self._int32_at(slot * _OFFSET_ENTRY_BYTES + 4)) if slot < self._count else default
 
     def _count_up_to(self, offset: int) -> int:
-        low, high, entries = 0, self._count, self._entries
+        low, high = 0, self._count
         relative_offset = offset - self._base_offset
         while low < high:
             middle = (low + high) >> 1
-            if _read_int32(entries, middle * _OFFSET_ENTRY_BYTES) <= relative_offset:
+            if int(self._int32_at(middle * _OFFSET_ENTRY_BYTES)) <= relative_offset:
                 low = middle + 1
             else:
                 high = middle
@@ -295,15 +300,20 @@ class OffsetIndex(_IndexFile):
 class TimeIndex(_IndexFile):
     """Maps the largest timestamp so far to its offset, for one segment."""
 
-    __slots__ = ("_last",)
+    __slots__ = ("_last_offset", "_last_timestamp_ms")
 
     def __init__(self, filesystem: FileSystem, path: str, base_offset: int, max_size_bytes: int) -> None:
-        super().__init__(filesystem, path, base_offset, max_size_bytes, _TIME_ENTRY.size)
-        self._last = TimestampPosition(NO_TIMESTAMP_MS, base_offset)
+        super().__init__(filesystem, path, base_offset, max_size_bytes, _TIME_ENTRY_BYTES)
+        self._last_timestamp_ms = NO_TIMESTAMP_MS
+        self._last_offset = base_offset
 
     def __getitem__(self, slot: int) -> TimestampPosition:
-        timestamp_ms, relative_offset = _TIME_ENTRY.unpack_from(self._entries, slot * _TIME_ENTRY.size)
-        return TimestampPosition(timestamp_ms, self._base_offset + relative_offset)
+        relative_offset = int(self._int32_at(slot * _TIME_ENTRY_BYTES + 8))
+        return TimestampPosition(self._timestamp_at(slot), self._base_offset + relative_offset)
+
+    def _timestamp_at(self, slot: int) -> int:
+        at = slot * _TIME_ENTRY_BYTES
+        return self._int32_at(at) << 32 | self._int32_at(at + 4) & _LOW_32_BITS
 
     @property
     def is_full(self) -> bool:
@@ -313,7 +323,7 @@ class TimeIndex(_IndexFile):
     @property
     def last_entry(self) -> TimestampPosition:
         """The newest entry; (-1, base offset) when there is none."""
-        return self._last
+        return TimestampPosition(self._last_timestamp_ms, self._last_offset)
 
     def maybe_append(self, timestamp_ms: int, offset: int, *, use_last_slot: bool = False) -> None:
         """Add an entry if the timestamp exceeds the last one. `use_last_slot` ignores the size limit.
@@ -322,17 +332,17 @@ class TimeIndex(_IndexFile):
         """
         if not use_last_slot and self._count >= self.max_entries - 1:
             raise ValueError(f"{self.path} is full: cannot add timestamp {timestamp_ms}")
-        last_timestamp_ms, last_offset = self._last
-        if timestamp_ms <= last_timestamp_ms:
+        if timestamp_ms <= self._last_timestamp_ms:
             return
-        if self._count and offset < last_offset:
-            raise ValueError(f"{self.path}: offset {offset} is below {last_offset}")
+        if self._count and offset < self._last_offset:
+            raise ValueError(f"{self.path}: offset {offset} is below {self._last_offset}")
         relative_offset = self._relative(offset)
         added = self._writer()
         write_i64_be(added, timestamp_ms)
         write_i32_be(added, i32(relative_offset))
         self._count += 1
-        self._last = TimestampPosition(timestamp_ms, offset)
+        self._last_timestamp_ms = timestamp_ms
+        self._last_offset = offset
         self._is_dirty = True
 
     def lookup(self, timestamp_ms: int) -> TimestampPosition:
@@ -340,7 +350,7 @@ class TimeIndex(_IndexFile):
         low, high = 0, len(self)
         while low < high:
             middle = (low + high) >> 1
-            if _TIME_ENTRY.unpack_from(self._entries, middle * _TIME_ENTRY.size)[0] <= timestamp_ms:
+            if self._timestamp_at(middle) <= timestamp_ms:
                 low = middle + 1
             else:
                 high = middle
@@ -368,15 +378,16 @@ class TimeIndex(_IndexFile):
 
     def _note_entries(self) -> None:
         super()._note_entries()
-        self._last = self[self._count - 1] if self._count else TimestampPosition(NO_TIMESTAMP_MS, self._base_offset)
+        last = self[self._count - 1] if self._count else TimestampPosition(NO_TIMESTAMP_MS, self._base_offset)
+        self._last_timestamp_ms, self._last_offset = last
 
     def entries(self) -> list[TimestampPosition]:
         return [self[slot] for slot in range(len(self))]
 
 
-def _columns(entries: bytearray, count: int) -> list[list[int]]:
+def _columns(entries: bytes, count: int) -> list[list[int]]:
     """Return the 4-byte columns of big-endian entries."""
-    numbers = array("i", bytes(entries))
+    numbers = array("i", entries)
     if sys.byteorder == "little":
         numbers.byteswap()
     return [numbers[column::count].tolist() for column in range(count)]

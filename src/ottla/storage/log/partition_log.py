@@ -48,11 +48,13 @@ from ottla.storage.log.segment_list import SegmentList
 
 _log = logging.getLogger(__name__)
 
-_APPEND_FIELDS: Final = struct.Struct(">8xi9xhi8xqqhi")
+_read_append_fields: Final = struct.Struct(">8xi9xhi8xqqhi").unpack_from
 """Batch length, attributes, last offset delta, max timestamp, producer id, producer epoch, base sequence."""
-_STAMP: Final = struct.Struct(">qii")
+_stamp: Final = struct.Struct(">qii").pack_into
 """Base offset, batch length, leader epoch: the header fields that the CRC does not cover."""
 
+_MAX_UNBOXED: Final = 2**61
+"""Compiled code compares larger numbers as objects."""
 _LENGTH_END: Final = 12
 """The position from which a batch's length is counted."""
 
@@ -135,7 +137,7 @@ class PartitionLog:
         self._flushing: FlushWork | None = None
         self._failed_write_offset = NO_OFFSET
         self.active = segments[-1]
-        self._flush_messages: int = config.flush_messages
+        self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
         self._roll_limits = RollLimits(self.active, self.config)
 
     # ---- offsets
@@ -180,9 +182,8 @@ class PartitionLog:
         """
         if self.failure is not None:
             raise self.failure.with_traceback(None)  # otherwise tracebacks accumulate
-        length, attributes, offset_delta, max_timestamp_ms, producer_id, producer_epoch, base_sequence = (
-            _APPEND_FIELDS.unpack_from(batch)
-        )
+        fields: tuple[int, int, int, int, int, int, int] = _read_append_fields(batch)  # typed, for native arithmetic
+        length, attributes, offset_delta, max_timestamp_ms, producer_id, producer_epoch, base_sequence = fields
         base_offset: int = self.log_end_offset
         last_offset: int = base_offset + offset_delta
         produced: ProducerAppend | None = None
@@ -205,11 +206,11 @@ class PartitionLog:
                 raise
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
             self._enter_epoch(leader_epoch, base_offset)
-        _STAMP.pack_into(batch, 0, base_offset, length, leader_epoch)
+        _stamp(batch, 0, base_offset, length, leader_epoch)
         try:
             active.append(batch, last_offset, max_timestamp_ms)
         except OSError as error:
-            _STAMP.pack_into(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
+            _stamp(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
             self._note_failed_write(produced)
             raise self._undo_append(error) from error
         self.log_end_offset = last_offset + 1
@@ -238,13 +239,13 @@ class PartitionLog:
         written: list[memoryview | bytearray] = []
         for at in range(len(metadata)):
             buffer = batches[at].buffer
-            _STAMP.pack_into(buffer, 0, metadata[at].base_offset, len(buffer) - _LENGTH_END, leader_epoch)
+            _stamp(buffer, 0, metadata[at].base_offset, len(buffer) - _LENGTH_END, leader_epoch)
             written.append(buffer)
         try:
             active.append_all(written, metadata)
         except OSError as error:
             for part in written:
-                _STAMP.pack_into(part, 0, 0, len(part) - _LENGTH_END, leader_epoch)
+                _stamp(part, 0, 0, len(part) - _LENGTH_END, leader_epoch)
             raise self._undo_append(error) from error
         tickets: list[Ticket] = []
         for at in range(len(metadata)):
@@ -388,7 +389,7 @@ class PartitionLog:
 
     def configure(self, config: LogConfig) -> None:
         self.config = config
-        self._flush_messages = config.flush_messages
+        self._flush_messages = min(config.flush_messages, _MAX_UNBOXED)
         self.active.configure(config)
         self._roll_limits = RollLimits(self.active, self.config)
 

@@ -11,11 +11,8 @@ from ottla.engine import (
     ReadResult,
 )
 from ottla.storage.fs.file_cache import SegmentFile, SegmentSpan
-from ottla.storage.log.segment import Segment, SegmentSlice
+from ottla.storage.log.segment import SPAN_FROM_BYTES, Segment, SegmentSlice
 from ottla.storage.log.segment_list import SegmentList
-
-SPAN_FROM_BYTES: Final = 32 * 1024
-"""Smaller reads are copied: one read and one vectored write cost less than sendfile."""
 
 _EMPTY_READ: Final = ReadResult((), 0)
 
@@ -42,12 +39,15 @@ def _read_from(segments: SegmentList, segment: Segment, offset: int, limit: Read
         return None
     if found.is_first_batch_partial or not found.size_bytes:
         return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
-    span = _span(segment.file, found.position, found.size_bytes)
+    span = _span(segment.file, found)
     aborted = _aborted_in(segments, segment, offset, found)
     return ReadResult((span,), found.size_bytes, aborted, found.available_bytes)
 
 
-def _span(file: SegmentFile, position: int, size_bytes: int) -> bytes | SegmentSpan:
+def _span(file: SegmentFile, found: SegmentSlice) -> bytes | SegmentSpan:
+    position, size_bytes = found.position, found.size_bytes
+    if size_bytes <= len(found.data):
+        return found.data if size_bytes == len(found.data) else found.data[:size_bytes]  # a compiled slice copies
     if size_bytes < SPAN_FROM_BYTES:
         return file.get().pread(size_bytes, position)
     return SegmentSpan(file, position, size_bytes)

@@ -6,15 +6,18 @@ headers are scanned from the position that the offset index gives.
 
 from __future__ import annotations
 
-import struct
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final, final
+
+from librt.strings import read_i32_be, read_i64_be
+from mypy_extensions import mypyc_attr
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError
 from ottla.model import NO_TIMESTAMP_MS
+from ottla.records.batch import BATCH_LENGTH_AT, LAST_OFFSET_DELTA_AT, MAGIC_AT, MAX_TIMESTAMP_AT
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.file_names import OFFSET_DIGITS
 from ottla.storage.fs.files import File, FileSystem
@@ -35,9 +38,11 @@ CLEANED_SUFFIX: Final = ".cleaned"
 LOG_OVERHEAD_BYTES: Final = 12
 CURRENT_MAGIC: Final = 2
 
-_WALK_HEAD: Final = struct.Struct(">qi4xb6xi8xq")
-"""Base offset, length, magic, last offset delta, max timestamp: the first 43 bytes of a v2 batch."""
-_LEGACY_TIMESTAMP: Final = struct.Struct(">q")
+SPAN_FROM_BYTES: Final = 32 * 1024
+"""Smaller reads are copied: one read and one write cost less than sendfile."""
+
+_HEAD_BYTES: Final = 43
+"""The header of a v2 batch up to its max timestamp."""
 _LEGACY_TIMESTAMP_AT: Final = 18
 _MIN_LENGTH: Final = 14
 _HEADER_TO_MAGIC_BYTES: Final = 17
@@ -46,10 +51,11 @@ _TAIL_BATCHES: Final = 256
 
 
 @final
+@mypyc_attr(acyclic=True)
 class BatchSpan:
     """The location of a batch. For magic 0 and 1, `last_offset` is the wrapper message's offset."""
 
-    __slots__ = ("base_offset", "last_offset", "magic", "max_timestamp_ms", "position", "size_bytes")
+    __slots__ = ("base_offset", "data", "last_offset", "magic", "max_timestamp_ms", "position", "size_bytes")
 
     def __init__(
         self, position: int, size_bytes: int, base_offset: int, last_offset: int, max_timestamp_ms: int, magic: int
@@ -60,16 +66,21 @@ class BatchSpan:
         self.last_offset = last_offset
         self.max_timestamp_ms = max_timestamp_ms
         self.magic = magic
+        self.data = b""
+        """The bytes from `position` on that were read to locate the batch, if any."""
 
 
 @final
+@mypyc_attr(acyclic=True)
 class SegmentSlice:
     """A byte range that begins at a batch and may end inside one. `available_bytes` ignores the size limit."""
 
-    __slots__ = ("available_bytes", "is_first_batch_partial", "position", "size_bytes")
+    __slots__ = ("available_bytes", "data", "is_first_batch_partial", "position", "size_bytes")
 
-    def __init__(self, position: int, size_bytes: int, available_bytes: int, is_first_batch_partial: bool) -> None:
-        self.position = position
+    def __init__(self, first: BatchSpan, size_bytes: int, available_bytes: int, is_first_batch_partial: bool) -> None:
+        self.position = first.position
+        self.data = first.data
+        """The bytes from `position` on that are in memory already; fewer or more than `size_bytes`."""
         self.size_bytes = size_bytes
         self.available_bytes = available_bytes
         self.is_first_batch_partial = is_first_batch_partial
@@ -89,33 +100,35 @@ def walk_batches(file: File, position: int, end: int) -> Iterator[BatchSpan]:
     window_position = position
     while position < end - _HEADER_TO_MAGIC_BYTES:
         at = position - window_position
-        if at + _WALK_HEAD.size > len(window):
+        if at + _HEAD_BYTES > len(window):
             window = file.pread(min(_WALK_BYTES, end - position), position)
             window_position, at = position, 0
-            if len(window) < _WALK_HEAD.size:
-                window = window.ljust(_WALK_HEAD.size, b"\0")
-        base_offset, length, magic, last_offset_delta, max_timestamp_ms = _WALK_HEAD.unpack_from(window, at)
+            if len(window) < _HEAD_BYTES:
+                window = window.ljust(_HEAD_BYTES, b"\0")
+        span = _read_span(window, at, position)
+        length = span.size_bytes - LOG_OVERHEAD_BYTES
         if length < _MIN_LENGTH:
             raise KafkaStorageError(
                 f"invalid batch at position {position}: {length} bytes long (minimum {_MIN_LENGTH})"
             )
-        size_bytes = length + LOG_OVERHEAD_BYTES
-        if position + size_bytes > end:
+        position += span.size_bytes
+        if position > end:
             return
-        if magic >= CURRENT_MAGIC:
-            last_offset = base_offset + last_offset_delta
-        else:  # the wrapper of a compressed set has the offset of its last message
-            last_offset, max_timestamp_ms = base_offset, _legacy_timestamp(window, at, magic)
-        yield BatchSpan(position, size_bytes, base_offset, last_offset, max_timestamp_ms, magic)
-        position += size_bytes
+        yield span
 
 
-def _legacy_timestamp(window: bytes, at: int, magic: int) -> int:
-    """Return the timestamp of a magic 1 message; magic 0 has none."""
-    if magic < 1:
-        return NO_TIMESTAMP_MS
-    timestamp_ms: int = _LEGACY_TIMESTAMP.unpack_from(window, at + _LEGACY_TIMESTAMP_AT)[0]
-    return timestamp_ms
+def _read_span(window: bytes, at: int, position: int) -> BatchSpan:
+    """Parse the batch header at `at`, which is `position` in the file."""
+    base_offset = int(read_i64_be(window, at))
+    size_bytes = int(read_i32_be(window, at + BATCH_LENGTH_AT)) + LOG_OVERHEAD_BYTES
+    magic = (window[at + MAGIC_AT] ^ 0x80) - 0x80
+    if magic >= CURRENT_MAGIC:
+        last_offset = base_offset + int(read_i32_be(window, at + LAST_OFFSET_DELTA_AT))
+        timestamp_ms = int(read_i64_be(window, at + MAX_TIMESTAMP_AT))
+    else:  # the wrapper of a compressed set has the offset of its last message, and magic 0 has no timestamp
+        last_offset = base_offset
+        timestamp_ms = int(read_i64_be(window, at + _LEGACY_TIMESTAMP_AT)) if magic == 1 else NO_TIMESTAMP_MS
+    return BatchSpan(position, size_bytes, base_offset, last_offset, timestamp_ms, magic)
 
 
 class Segment:
@@ -421,14 +434,14 @@ class Segment:
     def batches_from(self, position: int) -> Iterator[BatchSpan]:
         return walk_batches(self.file.get(), position, self.size_bytes)
 
-    def locate(self, offset: int) -> BatchSpan | None:
-        """Return the first batch whose last offset is at or above `offset`, or None."""
+    def locate(self, offset: int, limit: ReadLimit | None = None) -> BatchSpan | None:
+        """Return the first batch whose last offset is at or above `offset`, or None. `limit` announces a read."""
         if offset >= self.next_offset:
             return None
         if self._tail_offsets and offset > self._tail_offsets[0]:
             return self._locate_in_tail(offset)
         self.load_indexes()
-        indexed = self._locate_indexed(offset)
+        indexed = self._locate_indexed(offset, limit)
         if indexed is not None:
             return indexed
         for span in self.batches_from(self.offset_index.lookup(offset).position):
@@ -436,21 +449,27 @@ class Segment:
                 return span
         return None
 
-    def _locate_indexed(self, offset: int) -> BatchSpan | None:
-        """Locate a batch that has its own index entry, as large batches do, by reading only its header."""
-        position = self.offset_index.position_at_or_above(offset)
-        if position < 0:
+    def _locate_indexed(self, offset: int, limit: ReadLimit | None) -> BatchSpan | None:
+        """Locate a batch that has its own index entry, as large batches do, with one read."""
+        position, following = self.offset_index.range_at_or_above(offset, self.size_bytes)
+        if not 0 <= position < self.size_bytes:
             return None
-        head = self.file.get().pread(_WALK_HEAD.size, position)
-        if len(head) < _WALK_HEAD.size:
+        read_bytes = min(self._read_ahead_bytes(following - position, limit), self.size_bytes - position)
+        head = self.file.get().pread(read_bytes, position)
+        if len(head) < _HEAD_BYTES:
             return None
-        fields: tuple[int, int, int, int, int] = _WALK_HEAD.unpack(head)
-        base_offset, length, magic, last_offset_delta, max_timestamp_ms = fields
-        size_bytes, last_offset = length + LOG_OVERHEAD_BYTES, base_offset + last_offset_delta
-        is_intact = magic == CURRENT_MAGIC and length >= _MIN_LENGTH and position + size_bytes <= self.size_bytes
-        if not is_intact or not base_offset <= offset <= last_offset:
-            return None
-        return BatchSpan(position, size_bytes, base_offset, last_offset, max_timestamp_ms, magic)
+        span = _read_span(head, 0, position)
+        span.data = head
+        is_intact = LOG_OVERHEAD_BYTES + _MIN_LENGTH <= span.size_bytes <= self.size_bytes - position
+        has_offset = span.magic == CURRENT_MAGIC and span.base_offset <= offset <= span.last_offset
+        return span if is_intact and has_offset else None
+
+    def _read_ahead_bytes(self, entry_bytes: int, limit: ReadLimit | None) -> int:
+        """Return how much to read at an index entry: the batch header, or all of a fetch that will be copied."""
+        if limit is None or entry_bytes <= 2 * self._index_interval_bytes:  # most small batches lie between entries
+            return _HEAD_BYTES
+        fetch_bytes = max(limit.max_bytes, entry_bytes) if limit.at_least_one_batch else limit.max_bytes
+        return fetch_bytes if max(entry_bytes, _HEAD_BYTES) <= fetch_bytes < SPAN_FROM_BYTES else _HEAD_BYTES
 
     def _locate_in_tail(self, offset: int) -> BatchSpan:
         """Locate a recent batch from memory. Its base offset assumes that no gap precedes it."""
@@ -475,15 +494,15 @@ class Segment:
         `at_least_one_batch` the first batch is always complete.
         """
         max_bytes = limit.max_bytes
-        first = self.locate(offset)
+        first = self.locate(offset, limit)
         if first is None:
             return None
         available = max(self.position_of(limit.up_to_offset) - first.position, 0)
         if available <= max_bytes:
-            return SegmentSlice(first.position, available, available, is_first_batch_partial=False)
+            return SegmentSlice(first, available, available, is_first_batch_partial=False)
         size_bytes = max(max_bytes, first.size_bytes) if limit.at_least_one_batch else max_bytes
         is_cut = 0 < size_bytes < first.size_bytes
-        return SegmentSlice(first.position, min(size_bytes, available), available, is_first_batch_partial=is_cut)
+        return SegmentSlice(first, min(size_bytes, available), available, is_first_batch_partial=is_cut)
 
     def upper_bound_offset(self, position: int) -> int | None:
         """Return an upper bound for the offsets before `position`, or None if the index has none."""
