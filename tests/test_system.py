@@ -3,7 +3,9 @@
 import errno
 import fcntl
 import os
+import platform
 import resource
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -119,3 +121,29 @@ def test_only_an_empty_pipe_is_offered_more_than_pipe_buf():
         capacity = system.writable_bytes(writing)
         assert pipe.write(bytes(capacity)) == capacity > 4096
         assert system.writable_bytes(writing) == 4096
+
+
+def test_a_borrowed_socket_leaves_its_descriptor_open():
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        system.BorrowedSocket(ours.fileno()).send(b"a")
+        ours.send(b"b")
+        assert theirs.recv(2) == b"ab"
+
+
+COUNT_FAULTS = """
+import resource, ottla.system
+ottla.system.retain_freed_memory()
+for attempt in range(5):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    buffers = [b"x" * (2**20 + attempt) for _ in range(3)]
+    del buffers
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc is tuned")
+def test_batch_sized_buffers_are_reused_without_page_faults():
+    assert (
+        int(subprocess.check_output([sys.executable, "-c", COUNT_FAULTS], timeout=60)) < 100
+    )  # the buffers span 768 pages

@@ -27,11 +27,15 @@ _IS_LINUX: Final = sys.platform == "linux"
 HAS_KERNEL_AIO: Final = _IS_LINUX
 """Whether the kernel can run fsyncs asynchronously. Otherwise threads do."""
 
+SEND_MORE: Final[int] = getattr(socket, "MSG_MORE", 0) if _IS_LINUX else 0
+"""The flag that holds bytes back for the packet of the next write, or 0 if there is none."""
+
 WINDOWS_MESSAGE: Final = "the broker and the file tools do not run on Windows; use WSL (wsl --install) or a container"
 
 _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.ENOTTY})
 _NON_BLOCKING_STREAM: Final[int] = socket.SOCK_STREAM | getattr(socket, "SOCK_NONBLOCK", 0)
 _RWF_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
+_PROBE: Final = [bytearray(1)]
 
 _FLOCK: Final = struct.Struct("@hhqqi0q")
 """Linux's `struct flock`: type, whence, start, length (0: the whole file), process id."""
@@ -40,6 +44,7 @@ _SPACE_RESV: Final = struct.Struct("hhqqiI4i")
 _FS_IOC_RESVSP: Final = 1 << 30 | _SPACE_RESV.size << 16 | ord("X") << 8 | 40
 """A few old architectures encode requests differently and reject this one as unknown."""
 
+_RETAINED_BYTES: Final = 4 * 1024 * 1024
 _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
 """Linux's default `fs.nr_open`, and macOS's `OPEN_MAX`. Either applies even if the hard limit is unlimited."""
 
@@ -116,29 +121,24 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
 def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:
     """Return False if the first or last byte of a range is known not to be in the page cache."""
     if _RWF_NOWAIT:
-        probe = [bytearray(1)]
         try:
-            os.preadv(descriptor, probe, position, _RWF_NOWAIT)
-            os.preadv(descriptor, probe, position + size_bytes - 1, _RWF_NOWAIT)
+            os.preadv(descriptor, _PROBE, position, _RWF_NOWAIT)
+            os.preadv(descriptor, _PROBE, position + size_bytes - 1, _RWF_NOWAIT)
         except OSError as error:  # other errors mean that the file system cannot tell
             return not isinstance(error, BlockingIOError)
     return True
 
 
-def send_header(socket_descriptor: int, data: bytes) -> int:
-    """Send bytes to a non-blocking socket, to leave in one packet with the next write, which must follow at once.
+class BorrowedSocket(socket.SocketType):
+    """A non-blocking socket whose descriptor belongs to the event loop. Do not use it once that may be closed."""
 
-    Returns the number of bytes sent. The caller writes the rest normally, which also reports any error.
-    """
-    if not _IS_LINUX or not hasattr(socket, "MSG_MORE"):
-        return 0
-    borrowed = socket.SocketType(socket.AF_UNSPEC, _NON_BLOCKING_STREAM, 0, socket_descriptor)
-    try:
-        return borrowed.send(data, socket.MSG_MORE)
-    except OSError:
-        return 0
-    finally:
-        borrowed.detach()
+    __slots__ = ()
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__(socket.AF_UNSPEC, _NON_BLOCKING_STREAM, 0, descriptor)
+
+    def __del__(self) -> None:
+        self.detach()  # instead of closing
 
 
 def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes: int) -> int:
@@ -159,6 +159,15 @@ def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes
         if isinstance(error, BlockingIOError) or error.errno in _UNSUPPORTED:
             return 0
         raise
+
+
+def retain_freed_memory() -> None:
+    """Keep glibc from returning buffers of a few megabytes to the kernel, to fault them in again for the next batch.
+
+    Freeing a mapped block raises its mmap threshold to that size and its trim threshold to twice that (mallopt(3)).
+    The block's pages are never touched, and other allocators are unaffected.
+    """
+    bytes(_RETAINED_BYTES)
 
 
 def anonymous_file() -> int:

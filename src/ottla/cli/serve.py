@@ -25,7 +25,7 @@ from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit
+from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
     from ottla.cli.serve_http import HttpPort
@@ -163,6 +163,7 @@ async def _report_ready_until(
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
     gc.set_threshold(20_000)  # at the default, one request for many partitions triggers several futile collections
     gc.enable()
+    retain_freed_memory()
     if options.read_only is not None:
         _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": options.read_only})
     health = (

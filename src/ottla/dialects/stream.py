@@ -24,7 +24,7 @@ from ottla.clock import Clock
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
-from ottla.system import send_file, send_header
+from ottla.system import SEND_MORE, BorrowedSocket, send_file
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""
@@ -59,6 +59,7 @@ class Stream(asyncio.BufferedProtocol):
         "_ready",
         "_sending",
         "_session",
+        "_socket",
         "_socket_fd",
         "_transport",
         "_waits_for_memory",
@@ -86,6 +87,7 @@ class Stream(asyncio.BufferedProtocol):
         self._session: Session | None = None
         self._early = bytearray()  # received before admission
         self._socket_fd = -1
+        self._socket: BorrowedSocket | None = None
         self._queue: deque[Part] = deque()
         self._sending: FileSpan | None = None  # partly sent
         self._position = 0
@@ -309,8 +311,14 @@ class Stream(asyncio.BufferedProtocol):
         """Write the bytes before large records. As a packet of their own, they would wake the client a second time."""
         transport = self._transport
         assert transport is not None
-        if self._encryption is None and not transport.is_closing() and not transport.get_write_buffer_size():
-            sent = send_header(self._socket_fd, data)
+        is_direct = self._encryption is None and not transport.is_closing() and not transport.get_write_buffer_size()
+        if is_direct and SEND_MORE:
+            if self._socket is None:
+                self._socket = BorrowedSocket(self._socket_fd)
+            try:
+                sent = self._socket.send(data, SEND_MORE)
+            except OSError:  # the transport waits for space or reports the error
+                sent = 0
             data = data[sent:]
         if data:
             self._transmit(data)
