@@ -50,7 +50,7 @@ MIN_REQUEST_BYTES: Final = 8
 MIN_RESPONSE_BYTES: Final = 4
 """The correlation id."""
 
-_SIZE: Final = Struct(">i")
+_read_size: Final = Struct(">i").unpack_from
 _NO_VIEW: Final = memoryview(b"")
 
 
@@ -154,7 +154,7 @@ class FrameReader:
         at = self._at
         left = self._end - at
         if left >= 4:
-            size: int = _SIZE.unpack_from(self._source, at)[0]
+            size: int = _read_size(self._source, at)[0]
             if size < self.minimum_bytes or size > self.limit_bytes:
                 raise InvalidFrame(
                     f"invalid frame of {size} bytes (expected {self.minimum_bytes} to {self.limit_bytes})"
@@ -245,7 +245,7 @@ class FrameReader:
 
     def _wanted_bytes(self, left: int) -> int:
         """Return the buffer size for an incomplete frame: above `left`, and proportionate to the bytes received."""
-        wanted = _SIZE.unpack_from(self._source, self._at)[0] + 4 if left >= 4 else FIRST_BYTES
+        wanted = _read_size(self._source, self._at)[0] + 4 if left >= 4 else FIRST_BYTES
         if wanted > SCRATCH_BYTES and wanted > left:
             if left >= AHEAD_BYTES and wanted > RESTING_BYTES:  # mapped pages cost nothing until written
                 return int(wanted)

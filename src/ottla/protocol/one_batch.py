@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i16_be, read_i32_be, write_i16_be, write_i32_be, write_i64_be
-from mypy_extensions import i32, i64
+from mypy_extensions import i32, i64, mypyc_attr
 
 from ottla.model import TopicId
 from ottla.protocol.connection import FrameReader
@@ -53,6 +53,7 @@ NO_TAGS: Final = b"\0\0\0"
 
 
 @final
+@mypyc_attr(acyclic=True)
 class OneBatch:
     """A fast-path request's fields and the position of its batch for `FrameReader.view`.
 
@@ -176,7 +177,7 @@ def read_one_batch(reader: FrameReader, behind_bytes: i64 = 0) -> OneBatch | Non
     if version < FLEXIBLE_FROM:
         return _read_plain(front, version, body_at, behind_bytes)
     parsed = _read_flexible(front, version, body_at, behind_bytes)
-    if parsed is None or bytes(reader.view(parsed.records_end, parsed.records_end + len(NO_TAGS))) != NO_TAGS:
+    if parsed is None or reader.view(parsed.records_end, parsed.records_end + len(NO_TAGS)).tobytes() != NO_TAGS:
         return None
     return parsed
 

@@ -23,7 +23,7 @@ from librt.strings import (
     write_i32_be,
     write_i64_be,
 )
-from mypy_extensions import i16, i32, i64
+from mypy_extensions import i16, i32, i64, mypyc_attr
 
 from ottla.protocol.schema import EncodedArray, Records, Span
 
@@ -54,6 +54,7 @@ class EncodeError(ValueError):
     """A message cannot be encoded, for example because a non-nullable field is null."""
 
 
+@mypyc_attr(acyclic=True)
 class Reader:
     """A cursor over one message.
 
@@ -97,7 +98,11 @@ class Reader:
         self.end -= self.position
         self.position = 0
         self.is_partial = self.end > self.window_bytes
-        self.data = bytes(memoryview(self.buffer)[self.origin : self.origin + self.window_bytes])
+        self.data = self._whole()[self.origin : self.origin + self.window_bytes].tobytes()
+
+    def _whole(self) -> memoryview:
+        buffer = self.buffer
+        return buffer if isinstance(buffer, memoryview) else memoryview(buffer)
 
     def keep_ahead(self) -> None:
         """Advance the window if it is nearly consumed and more data follows."""
@@ -226,9 +231,7 @@ class Reader:
         start = self.origin + self.position
         self.position += size_bytes
         self.keep_ahead()
-        buffer = self.buffer
-        whole = buffer if isinstance(buffer, memoryview) else memoryview(buffer)
-        return whole[start : start + size_bytes]
+        return self._whole()[start : start + size_bytes]
 
     def nullable_count(self, compact: bool) -> i64:
         """Return an array's count, negative for null.

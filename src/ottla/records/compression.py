@@ -7,6 +7,7 @@ bomb. Codec libraries are imported on first use to keep startup short.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
 from typing import Final
 
@@ -40,6 +41,7 @@ class Codec(IntEnum):
 
 
 _CODECS: Final = (Codec.NONE, Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD)
+_inflaters: Final[dict[int, Callable[[memoryview, int], bytes]]] = {}
 
 DEFAULT_LEVELS: Final[dict[Codec, int]] = {Codec.GZIP: -1, Codec.LZ4: 9, Codec.ZSTD: 3}
 """Kafka's `compression.<codec>.level` defaults; none and snappy have no levels."""
@@ -65,20 +67,27 @@ def deflate(codec: Codec, data: bytes | bytearray | memoryview, level: int | Non
     return deflate_gzip(data, level)
 
 
-def inflate(codec: Codec, data: memoryview, limit_bytes: int = MAX_INFLATED_BYTES) -> bytes:
-    """Decompress records. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
-    if codec == Codec.NONE:
+def inflate(codec: int, data: memoryview, limit_bytes: int = MAX_INFLATED_BYTES) -> bytes:
+    """Decompress records. Raises as `Codec.of`, and `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
+    if not codec:
         return bytes(data)
+    inflater = _inflaters.get(codec)
+    if inflater is None:
+        inflater = _inflaters[codec] = _import_inflater(Codec.of(codec))
+    return inflater(data, limit_bytes)
+
+
+def _import_inflater(codec: Codec) -> Callable[[memoryview, int], bytes]:
     if codec == Codec.SNAPPY:
         from ottla.records.snappy_stream import inflate_snappy
 
-        return inflate_snappy(data, limit_bytes)
+        return inflate_snappy
     if codec == Codec.LZ4:
         from ottla.records.lz4_frame import inflate_lz4
 
-        return inflate_lz4(data, limit_bytes)
+        return inflate_lz4
     if codec == Codec.ZSTD:
         from ottla.records.zstd_frame import inflate_zstd
 
-        return inflate_zstd(data, limit_bytes)
-    return inflate_gzip(data, limit_bytes)
+        return inflate_zstd
+    return inflate_gzip

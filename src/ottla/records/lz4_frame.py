@@ -122,7 +122,7 @@ def _read_int(data: memoryview, position: int) -> int:
 def _inflate_block(block: memoryview, max_block_bytes: int) -> bytes:
     # Not cramjam: it guesses whether a block starts with a size prefix, and returns wrong bytes if it guesses wrong.
     try:
-        inflated: bytes = decompress(block, uncompressed_size=max_block_bytes)
+        inflated: bytes = decompress(block, max_block_bytes)
     except LZ4BlockError as error:
         raise InvalidRecord(f"LZ4 block is corrupt or exceeds {max_block_bytes} bytes decompressed") from error
     return inflated

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final, NoReturn, final
 
 from librt.strings import BytesWriter
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
 
 from ottla.errors import InvalidRecord
 from ottla.model import NO_SEQUENCE, NO_TIMESTAMP_MS
@@ -86,6 +86,7 @@ def _reject(index: i64, why: str) -> NoReturn:
 
 
 @final
+@mypyc_attr(acyclic=True)
 class RecordWalk:
     """A summary of a batch's records. Timestamps are ms since the epoch."""
 

@@ -18,7 +18,7 @@ import struct
 from typing import Final, final
 
 from librt.strings import read_i16_be, read_i32_be, read_i64_be
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
 
 from ottla.errors import (
     CorruptMessage,
@@ -64,12 +64,15 @@ __all__ = ["ProduceRules", "ValidatedBatch", "check_request", "has_transactional
 _CLIENT: Final = AppendOrigin.CLIENT
 _NONE: Final = 0
 _ZSTD: Final = 4
+_SMALL_BATCH_BYTES: Final = 2048
+"""Copying this much costs no more than looking at the codec first."""
 _CRC: Final = struct.Struct(">I")
 _ATTRIBUTES: Final = struct.Struct(">h")
 _TIMESTAMP: Final = struct.Struct(">q")
 
 
 @final
+@mypyc_attr(acyclic=True)
 class ValidatedBatch:
     """A valid batch and the metadata needed to append it.
 
@@ -197,8 +200,11 @@ def validate_produced(
 
 
 def _copy_out(view: memoryview, rules: ProduceRules) -> bytes:
-    """Copy the batch to `bytes`, which is faster to index; only the header if the batch is oversized."""
-    return view.tobytes() if len(view) <= rules.max_message_bytes else bytes(view[:HEADER_BYTES])
+    """Copy the batch to `bytes`, which is faster to index; only the header if its records are not read from there."""
+    size = len(view)
+    if size > rules.max_message_bytes or (size > _SMALL_BATCH_BYTES and view[ATTRIBUTES_AT + 1] & CODEC_BITS):
+        return view[:HEADER_BYTES].tobytes()
+    return view.tobytes()
 
 
 def _check_size(size: i64, rules: ProduceRules) -> None:
@@ -233,7 +239,7 @@ def _validate_records(
         target = _NONE  # control batches are never compressed
     payload, records_at = batch, i64(RECORDS_AT)
     if source != _NONE:
-        payload, records_at = inflate(Codec.of(source), view[RECORDS_AT:], inflate_limit), 0
+        payload, records_at = inflate(int(source), view[RECORDS_AT:], inflate_limit), 0
     count = i64(read_i32_be(batch, RECORD_COUNT_AT))
     walk = walk_records(payload, count, read_i64_be(batch, BASE_TIMESTAMP_AT), records_at)
     if source != _NONE and walk.largest_bytes > rules.max_record_bytes:

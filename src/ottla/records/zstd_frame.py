@@ -31,7 +31,7 @@ def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
 
 def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
     """Decompress all frames. Raises `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
-    packed = bytes(data)
+    packed = data.tobytes()
     try:
         if inflated_bound(packed, limit_bytes) <= limit_bytes:
             return bytes(zstd.decompress(packed))
@@ -81,4 +81,7 @@ def _header_rest(descriptor: i64) -> i64:
 
 
 def _read_little(data: bytes, position: i64, size: i64) -> i64:
-    return int.from_bytes(data[position : position + size], "little")
+    value: i64 = 0
+    for index in range(size):
+        value |= i64(data[position + index]) << 8 * index
+    return value
