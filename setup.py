@@ -65,6 +65,7 @@ COMPILED: Final = (
     "broker/runtime/purgatory.py",
     "broker/runtime/time_slices.py",
     "broker/security/authorizer.py",
+    "client/consumer/fetch_collector.py",
     "dialects/stream.py",
     "dialects/kafka/admission.py",
     "dialects/kafka/responses.py",
@@ -74,6 +75,7 @@ COMPILED: Final = (
     "dialects/kafka/response_errors.py",
     "dialects/kafka/session.py",
     "dialects/kafka/handlers/fetch.py",
+    "dialects/kafka/handlers/fetch_decoding.py",
     "dialects/kafka/handlers/fetch_encoding.py",
     "dialects/kafka/handlers/produce.py",
     "dialects/kafka/handlers/produce_fast_path.py",
@@ -99,6 +101,7 @@ MYPY_FLAGS: Final = (
 )
 C_FLAGS: Final = (
     "-fno-semantic-interposition",  # allows direct calls within a library
+    "-fno-plt",  # saves a jump in each call into Python
     "-Wno-all",  # analysing generated code for warnings is slow
     "-w",  # mypyc passes -Werror, so a new compiler's warning would fail the build
 )

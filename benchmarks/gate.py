@@ -1,4 +1,4 @@
-"""The performance gate of CI: broker CPU relative to the C baseline in the same run.
+"""Check broker CPU relative to the C baseline in the same run.
 
     python -m benchmarks.gate
 

@@ -11,7 +11,7 @@ from collections.abc import Generator
 from typing import Final
 
 from librt.strings import BytesWriter, read_i16_be, read_i32_be, write_i16_be, write_i32_be
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
 
 from ottla.protocol.apis import API
 from ottla.protocol.codec import encode_parts, encode_parts_in_steps
@@ -27,6 +27,7 @@ USUAL_BYTES: Final = 128
 CORRELATION_ID_BYTES: Final = 4
 
 
+@mypyc_attr(acyclic=True)
 class RequestHeader:
     """A request's header, whatever its version."""
 
@@ -124,14 +125,14 @@ def encode_request_frame(header: RequestHeader, request: Message) -> list[Part]:
     """Return a whole frame, size first, as parts for one gathered write: records uncopied, all else merged."""
     body = encode_parts(request, header.api_version)
     front = encode_request_header(header)
-    return _frame(front, body)
+    return build_frame(front, body)
 
 
 def encode_response_frame(api_key: int, api_version: int, correlation_id: int, response: Message) -> list[Part]:
     """Return a whole frame, size first, as parts for one gathered write: records uncopied, all else merged."""
     body = encode_parts(response, api_version)
     front = encode_response_header(correlation_id, API[api_key].response_header_version(api_version))
-    return _frame(front, body)
+    return build_frame(front, body)
 
 
 def encode_response_frame_in_steps(
@@ -140,10 +141,11 @@ def encode_response_frame_in_steps(
     """Like `encode_response_frame`, but yields between runs of array elements."""
     body = yield from encode_parts_in_steps(response, api_version)
     front = encode_response_header(correlation_id, API[api_key].response_header_version(api_version))
-    return _frame(front, body)
+    return build_frame(front, body)
 
 
-def _frame(header: bytes, body: list[Part]) -> list[Part]:
+def build_frame(header: bytes, body: list[Part]) -> list[Part]:
+    """Put the size prefix and `header` before the parts of `body`, in place."""
     size_bytes = len(header)
     for part in body:
         size_bytes += part_size_bytes(part)

@@ -30,6 +30,8 @@ class Exchange:
         self.request_bytes = request_bytes
         self.request: Message | None = None
         """Set if interceptors saw the request. Its record bytes are valid only during `on_request`."""
+        self.is_observed = False
+        """Whether interceptors see the response."""
         self.started_at = 0.0
         """When the request was admitted, in monotonic seconds."""
         self.is_timed = False
@@ -44,6 +46,12 @@ class Exchange:
         """Set to discard the response."""
         self.closes_connection = False
         """Set to close the connection once the response has been sent or discarded."""
+
+    def observe(self) -> None:
+        """Have interceptors see the response."""
+        self.is_observed = True
+        self.started_at = self.context.broker.clock.monotonic()
+        self.context.last_denial = None
 
     def run_timed(self, handle: Handler) -> HandlerResult:
         """Call the request's handler and measure it, in real time even if the broker's clock is simulated."""
@@ -109,7 +117,10 @@ class Admission:
         self.watches_fast_path = False
 
     def attach(self, interceptor: Interceptor, *, first: bool = False, fast_path: bool = True) -> None:
-        """Add an interceptor, also for existing connections. Without `fast_path` it is not consulted for that path."""
+        """Add an interceptor, also for existing connections.
+
+        Without `fast_path`, it misses the Produce fast path, and may see only the response of a Fetch.
+        """
         self._interceptors = [interceptor, *self._interceptors] if first else [*self._interceptors, interceptor]
         self._interceptors.sort(key=lambda other: other is self._last)
         self.is_active = True
@@ -139,7 +150,7 @@ class Admission:
     def on_request(self, exchange: Exchange, request: Message) -> HandlerResult:
         """Return the response of the first interceptor that has one; None if all admit the request."""
         exchange.request = request
-        exchange.started_at = exchange.context.broker.clock.monotonic()
+        exchange.observe()
         for interceptor in self._interceptors:
             response = interceptor.on_request(exchange)
             if response is not None:

@@ -33,7 +33,6 @@ class Authorization(Interceptor):
     def on_request(self, exchange: Exchange) -> HandlerResult:
         context, request = exchange.context, exchange.request
         assert request is not None
-        context.last_denial = None
         for operation, resource, field, is_checked_by_handler, versions, alternative in PERMISSIONS[context.api_key]:
             if is_checked_by_handler or context.api_version not in versions:
                 continue

@@ -46,7 +46,7 @@ class KafkaDialect:
         if broker.authorizer is not None:
             from ottla.dialects.kafka.authorization import Authorization
 
-            self.router.admission.attach(Authorization(), fast_path=False)  # that path checks its topics itself
+            self.router.admission.attach(Authorization(), fast_path=False)  # Produce and Fetch check their own topics
         broker.image.client_quotas.watchers.append(lambda key: self._start_throttling())
         self._start_throttling()
 

@@ -81,15 +81,15 @@ class RequestContext:
     def listener_name(self) -> str:
         return self.peer.listener_name
 
-    def may_write(self, topic: str) -> bool:
-        """Like `allows` for the Produce fast path: remembers the last permitted topic until the ACLs change."""
+    def may_write(self, topic: str, *, log: bool = False) -> bool:
+        """Like `allows` for Produce: remembers the last permitted topic until the ACLs change."""
         authorizer = self.authorizer
         if authorizer is None:
             return True
         is_current = self._writable_version == authorizer.version and self._writable_by == self.principal
         if is_current and self._writable_topic == topic:
             return True
-        if not self.allows(Operation.WRITE, Resource.TOPIC, topic, log=False):
+        if not self.allows(Operation.WRITE, Resource.TOPIC, topic, log=log):
             return False
         self._writable_topic, self._writable_by, self._writable_version = topic, self.principal, authorizer.version
         return True
@@ -112,7 +112,7 @@ class RequestContext:
 class DeferredResponse:
     """A response that the handler completes later. The session listens for it."""
 
-    __slots__ = ("_on_complete", "cancel", "finish_now", "frame", "is_complete", "response", "steps")
+    __slots__ = ("_on_complete", "_steps", "cancel", "finish_now", "frame", "is_complete", "response")
 
     def __init__(self) -> None:
         self.cancel: Callable[[], None] | None = None
@@ -123,7 +123,7 @@ class DeferredResponse:
         self.response: Message | None = None
         self.frame: Sequence[Part] = ()
         """The encoded response, if it has been encoded already."""
-        self.steps: Steps[Settled] | None = None
+        self._steps: Steps[Settled] | None = None
         """The work that remains after the wait."""
         self._on_complete: Callable[[], None] | None = None
 
@@ -131,12 +131,21 @@ class DeferredResponse:
         """Send `response`, or nothing if it is None."""
         self.response = response
         self.is_complete = True
-        if self._on_complete is not None:
-            self._on_complete()
+        on_complete, self._on_complete = self._on_complete, None  # it may refer back to this response
+        if on_complete is not None:
+            on_complete()
+
+    def take_steps(self) -> Steps[Settled] | None:
+        """Return and forget the remaining work, which refers back to this response.
+
+        A cycle would keep all of a request's partitions until the next garbage collection.
+        """
+        steps, self._steps = self._steps, None
+        return steps
 
     def continue_with(self, steps: Steps[Settled]) -> None:
         """End the wait and build the response in steps. Only for a deferred response that `Steps` returned."""
-        self.steps = steps
+        self._steps = steps
         self.complete(None)
 
     def listen(self, on_complete: Callable[[], None]) -> None:

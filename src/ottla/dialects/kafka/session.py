@@ -21,6 +21,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Timer
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.handlers.fetch import serve_fetch
+from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
 from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
@@ -302,14 +304,34 @@ class KafkaSession:
         if len(frame) > MAX_INLINE_BYTES:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
+        if header.api_key == _FETCH and self._try_direct_fetch(exchange, route, frame, body_at):
+            return
         inline_limit = MAX_INLINE_FETCH_ELEMENTS if header.api_key == _FETCH else MAX_INLINE_ELEMENTS
         try:
             request = decode(route.request, header.api_version, frame, body_at, inline_limit)
         except TooManyElements:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return
-        result = self._dispatch(exchange, route, request)
-        if result is None or isinstance(result, (Message, DeferredResponse)):
+        self._accept(exchange, route, self._dispatch(exchange, route, request))
+
+    def _try_direct_fetch(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> bool:
+        """Handle a Fetch without a request message, unless an interceptor or the request needs one."""
+        if self._admission.watches_fast_path:
+            return False
+        context, header = self._context, exchange.header
+        arguments = FetchArguments(context.broker, header.api_version)
+        if not arguments.parse(frame, body_at):
+            return False
+        if self._admission.is_active:
+            exchange.observe()
+        correlation_id = None if exchange.is_observed else header.correlation_id
+        self._accept(exchange, route, serve_fetch(arguments, context, correlation_id))
+        return True
+
+    def _accept(self, exchange: Exchange, route: Route, result: HandlerResult) -> None:
+        if isinstance(result, DeferredResponse) and result.frame:  # a Fetch, so no earlier response is pending
+            self._send(exchange, None, result.frame)
+        elif result is None or isinstance(result, (Message, DeferredResponse)):
             self._respond(exchange, route, result)
         else:
             self._first_step(exchange, route, result)
@@ -376,11 +398,11 @@ class KafkaSession:
 
     def _encode(self, exchange: Exchange, result: Settled) -> Steps[Settled]:
         """Encode a response in steps too, if building it took more than one time slice."""
-        while isinstance(result, DeferredResponse) and result.steps is not None:  # the wait has already ended
-            result = yield from result.steps
+        while isinstance(result, DeferredResponse) and (steps := result.take_steps()) is not None:
+            result = yield from steps  # the wait has already ended
         if self._work is None or not isinstance(result, Message):
             return result
-        if exchange.request is not None and not self._is_closed:
+        if exchange.is_observed and not self._is_closed:
             self._admission.on_response(exchange, result)
         header = exchange.header
         frame = yield from encode_response_frame_in_steps(
@@ -417,12 +439,13 @@ class KafkaSession:
             self._advance()
 
     def _after_wait(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
-        if result.steps is None:
+        remaining = result.take_steps()
+        if remaining is None:
             slot.complete(result.response)
             return
         self._work = slot
         slot.cancel = slot.finish_now = None
-        steps = self._remaining_steps(exchange, result.steps)
+        steps = self._remaining_steps(exchange, remaining)
         self._time_slices.run(steps, partial(self._on_steps_done, exchange, route), self._on_steps_failed)
 
     def _on_steps_failed(self, error: Exception) -> None:
@@ -473,9 +496,9 @@ class KafkaSession:
             self._is_exclusive = False
 
     def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
-        """Queue a response for the next flush. `frame` is empty unless `_encode` has dealt with it."""
+        """Queue a response for the next flush. `frame` is empty unless it is encoded already."""
         if not frame:
-            if exchange.request is not None:
+            if exchange.is_observed:
                 self._admission.on_response(exchange, response)
             frame = _frame_of(exchange, response)
         if exchange.drops_response:

@@ -65,7 +65,7 @@ class Bench:
         answer = self.begin(module.handle(request, self.context(version)))
         if isinstance(answer, DeferredResponse):
             self.store.tickets[-1].settle()
-            return answer.response if answer.steps is None else self.begin(answer.steps)
+            return answer.response if (steps := answer.take_steps()) is None else self.begin(steps)
         if isinstance(answer, (FetchResponse, MetadataResponse)):  # their arrays are already encoded
             return decode(type(answer), version, encode(answer, version))
         return answer

@@ -81,7 +81,7 @@ class Consumer:
     def result(self, response):
         if isinstance(response, DeferredResponse):
             assert response.is_complete
-            response = response.response or self.bench.begin(response.steps)
+            response = response.response or self.bench.begin(response.take_steps())
         response = decode(messages.FetchResponse, 12, encode(response, 12))
         assert response.error_code == 0
         self.session_id = response.session_id

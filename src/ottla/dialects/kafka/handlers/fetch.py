@@ -17,7 +17,8 @@ from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
-from ottla.dialects.kafka.handlers.fetch_encoding import TOPIC_IDS_FROM_VERSION, TopicsEncoder
+from ottla.dialects.kafka.handlers.fetch_decoding import CONSUMER_REPLICA_ID, FetchArguments
+from ottla.dialects.kafka.handlers.fetch_encoding import SESSIONS_FROM_VERSION, TopicsEncoder
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
 from ottla.errors import (
     InvalidFetchSessionEpoch,
@@ -25,57 +26,52 @@ from ottla.errors import (
     KafkaError,
     TopicAuthorizationFailed,
 )
-from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicId
+from ottla.model import IsolationLevel
 from ottla.protocol.flat.fetch import new_fetch_response
-from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic
+from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 
-REPLICA_STATE_FROM_VERSION: Final = 15
-ERROR_FROM_VERSION: Final = 7
-
-CONSUMER_REPLICA_ID: Final = -1
 PARTITIONS_PER_STEP: Final = 256
-
-Requested = dict[PartitionKey, FetchEntry]
-"""The partitions of a request. For a duplicate, the last values apply at the first position."""
 
 _ISOLATION_LEVELS: Final = [IsolationLevel.READ_UNCOMMITTED, IsolationLevel.READ_COMMITTED]
 """Indexed by wire value."""
 
 
 def handle(request: FetchRequest, context: RequestContext) -> Settled | Steps[Settled]:
+    arguments = FetchArguments(context.broker, context.api_version)
+    arguments.copy_fields(request)
     if context.is_long:
-        return _handle_in_steps(request, context)
-    requested: Requested = {}
+        return _handle_in_steps(request, arguments, context)
     for topic in request.topics:
-        _add_entries(topic, topic.partitions, requested, context)
-    return _fetch(request, context, requested)
+        arguments.copy_topic(topic, topic.partitions)
+    return serve_fetch(arguments, context, None)
 
 
-def _handle_in_steps(request: FetchRequest, context: RequestContext) -> Steps[Settled]:
-    requested: Requested = {}
+def _handle_in_steps(request: FetchRequest, arguments: FetchArguments, context: RequestContext) -> Steps[Settled]:
     count = 0
     for topic in request.topics:
         for start in range(0, len(topic.partitions), PARTITIONS_PER_STEP):
             partitions = topic.partitions[start : start + PARTITIONS_PER_STEP]
-            _add_entries(topic, partitions, requested, context)
+            arguments.copy_topic(topic, partitions)
             count += len(partitions)
             if count >= PARTITIONS_PER_STEP:
                 count = 0
                 yield
-    result = _fetch(request, context, requested)
+    result = serve_fetch(arguments, context, None)
     return (yield from result) if isinstance(result, Generator) else result
 
 
-def _fetch(request: FetchRequest, context: RequestContext, requested: Requested) -> Settled | Steps[Settled]:
-    broker = context.broker
-    uses_topic_ids = context.api_version >= TOPIC_IDS_FROM_VERSION
+def serve_fetch(
+    request: FetchArguments, context: RequestContext, correlation_id: int | None
+) -> Settled | Steps[Settled]:
+    """Handle a request. Pass `correlation_id` if no interceptor needs a message: the response may then be a frame."""
+    broker, requested = context.broker, request.requested
     try:
         fetch_context = broker.fetch_sessions.resume(
             request.session_id,
             request.session_epoch,
             requested,
-            _forgotten(request.forgotten_topics_data, uses_topic_ids),
-            uses_topic_ids=uses_topic_ids,
+            request.forgotten,
+            uses_topic_ids=request.uses_topic_ids,
         )
     except KafkaError as error:
         return FetchResponse(error_code=error_code(error))
@@ -89,7 +85,7 @@ def _fetch(request: FetchRequest, context: RequestContext, requested: Requested)
         request.min_bytes,
         request.max_bytes,
         _ISOLATION_LEVELS[isolation_level],
-        is_follower=_replica_id(request, context) > CONSUMER_REPLICA_ID,
+        is_follower=request.replica_id > CONSUMER_REPLICA_ID,
         tracker=None if session is None else session.tracker,
     )
     if context.authorizer is not None:
@@ -97,7 +93,7 @@ def _fetch(request: FetchRequest, context: RequestContext, requested: Requested)
         plan.deny_version = (context.authorizer.version, context.principal, context.peer.host)
     if context.quota is not None:
         plan.max_bytes = context.quota.limit_fetch(plan.max_bytes)
-    fetch = _Fetch(context, plan, fetch_context)
+    fetch = _Fetch(context, plan, fetch_context, correlation_id)
     return fetch.run_in_steps() if plan.is_long else fetch.run()
 
 
@@ -114,9 +110,12 @@ def _denial(context: RequestContext, is_follower: bool, entry: FetchEntry) -> Ka
 class _Fetch:
     """One request in progress."""
 
-    __slots__ = ("_api_version", "_broker", "_context", "_deferred", "_plan", "_quota")
+    __slots__ = ("_api_version", "_broker", "_context", "_correlation_id", "_deferred", "_plan", "_quota")
 
-    def __init__(self, request: RequestContext, plan: FetchPlan, context: FetchContext) -> None:
+    def __init__(
+        self, request: RequestContext, plan: FetchPlan, context: FetchContext, correlation_id: int | None
+    ) -> None:
+        self._correlation_id = correlation_id
         self._broker = request.broker
         self._quota = request.quota
         self._plan = plan
@@ -126,7 +125,13 @@ class _Fetch:
 
     def run(self) -> Settled:
         result = self._broker.fetch(self._plan, self._complete)
-        return self._respond(result) if isinstance(result, list) else self._defer(result)
+        if not isinstance(result, list):
+            return self._defer(result)
+        response = self._respond(result)
+        if response is not None:
+            return response
+        self._deferred.complete(None)
+        return self._deferred
 
     def run_in_steps(self) -> Steps[Settled]:
         result = yield from self._broker.fetch_in_steps(self._plan, self._resume)
@@ -149,11 +154,16 @@ class _Fetch:
         reads = yield from self._broker.read_in_steps(self._plan)
         return (yield from self._respond_in_steps(reads))
 
-    def _respond(self, reads: list[PartitionRead]) -> FetchResponse:
+    def _respond(self, reads: list[PartitionRead]) -> FetchResponse | None:
+        """Return the response, or None after storing its frame in the deferred response."""
         empty = self._discard(reads)
         if empty is not None:
             return empty
-        return self._response(self._select(reads))
+        encoder = self._select(reads)
+        if self._correlation_id is None:
+            return self._response(encoder)
+        self._deferred.frame = encoder.finish_frame(self._correlation_id, self._context.session_id)
+        return None
 
     def _respond_in_steps(self, reads: list[PartitionRead]) -> Steps[FetchResponse]:
         empty = self._discard(reads)
@@ -184,7 +194,12 @@ class _Fetch:
 
     def _select(self, reads: list[PartitionRead]) -> TopicsEncoder:
         """Choose the partitions of the response: in the plan's order, with unknown partitions last, as in Kafka."""
+        for read in reads:
+            if read.size_bytes and read.source is not None:
+                read.source.fetched_bytes += read.size_bytes
         entries = self._plan.entries
+        if self._context.session is None and not any(read.is_unknown for read in reads):
+            return TopicsEncoder(entries, reads, self._api_version)
         chosen_entries: list[FetchEntry] = []
         chosen_reads: list[PartitionRead] = []
         for is_unknown in (False, True):
@@ -193,49 +208,12 @@ class _Fetch:
                 if read.is_unknown == is_unknown and self._context.include(entries[index], read):
                     chosen_entries.append(entries[index])
                     chosen_reads.append(read)
-                    if read.size_bytes and read.source is not None:
-                        read.source.fetched_bytes += read.size_bytes
         return TopicsEncoder(chosen_entries, chosen_reads, self._api_version)
 
 
-def _rejected(error: KafkaError, requested: Requested, api_version: int) -> FetchResponse:
+def _rejected(error: KafkaError, requested: dict[PartitionKey, FetchEntry], api_version: int) -> FetchResponse:
     """Reject a whole request. Versions without a top-level error code report the error for each partition."""
-    if api_version >= ERROR_FROM_VERSION:
+    if api_version >= SESSIONS_FROM_VERSION:
         return FetchResponse(error_code=error_code(error))
     reads = [unknown_read(error)] * len(requested)
     return FetchResponse(responses=TopicsEncoder(list(requested.values()), reads, api_version).finish())
-
-
-def _add_entries(
-    topic: FetchTopic, partitions: list[FetchPartition], requested: Requested, context: RequestContext
-) -> None:
-    """Add some of a topic's partitions to `requested`. Unlike in other APIs, any negative epoch means no epoch."""
-    uses_topic_ids = context.api_version >= TOPIC_IDS_FROM_VERSION
-    topic_id = TopicId(topic.topic_id)
-    name = context.broker.topic_name(topic_id) if uses_topic_ids else topic.topic
-    topic_key: TopicId | str = topic_id if uses_topic_ids else topic.topic
-    for partition in partitions:
-        number = partition.partition
-        requested[topic_key, number] = FetchEntry(
-            name,
-            topic_id,
-            number,
-            partition.fetch_offset,
-            partition.partition_max_bytes,
-            max(partition.current_leader_epoch, NO_LEADER_EPOCH),
-            max(partition.last_fetched_epoch, NO_LEADER_EPOCH),
-        )
-
-
-def _forgotten(topics: list[ForgottenTopic], uses_topic_ids: bool) -> list[PartitionKey]:
-    return [
-        (TopicId(topic.topic_id) if uses_topic_ids else topic.topic, partition)
-        for topic in topics
-        for partition in topic.partitions
-    ]
-
-
-def _replica_id(request: FetchRequest, context: RequestContext) -> int:
-    if context.api_version >= REPLICA_STATE_FROM_VERSION:
-        return request.replica_state.replica_id
-    return request.replica_id

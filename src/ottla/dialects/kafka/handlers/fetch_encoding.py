@@ -7,7 +7,7 @@ more than reading it. A test compares these bytes with the declared codec's in e
 from __future__ import annotations
 
 import struct
-from typing import Final, final
+from typing import Final, cast, final
 
 from librt.strings import write_i16_be, write_i32_be, write_i64_be
 from mypy_extensions import i64
@@ -15,13 +15,16 @@ from mypy_extensions import i64
 from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.partition import PartitionRead
 from ottla.dialects.kafka.errors import error_code
+from ottla.dialects.session import Part
 from ottla.errors import FencedLeaderEpoch, NotLeaderOrFollower
+from ottla.protocol.headers import build_frame
 from ottla.protocol.messages.fetch import FetchableTopicResponse, FetchResponse
 from ottla.protocol.plans import write_tags
 from ottla.protocol.primitives import Writer
 from ottla.protocol.schema import EncodedArray
 
 LOG_START_FROM_VERSION: Final = 5
+SESSIONS_FROM_VERSION: Final = 7
 READ_REPLICA_FROM_VERSION: Final = 11
 FLEXIBLE_FROM_VERSION: Final = 12
 TOPIC_IDS_FROM_VERSION: Final = 13
@@ -68,6 +71,21 @@ class TopicsEncoder:
         """Encode the remaining partitions and return the array."""
         self.write(len(self.entries))
         return self._writer.finish_array(self._topic_count, self)
+
+    def finish_frame(self, correlation_id: int, session_id: int) -> list[Part]:
+        """Encode the remaining partitions and return the frame of a response that has no other content."""
+        self.write(len(self.entries))
+        head = Writer()
+        head.int32(correlation_id)
+        if self._is_flexible:  # neither the header nor the body has tagged fields
+            head.merged.append(0)
+            self._writer.merged.append(0)
+        head.int32(0)  # throttle time
+        if self._version >= SESSIONS_FROM_VERSION:
+            head.int16(0)  # error code
+            head.int32(session_id)
+        head.length(self._topic_count, self._is_flexible)
+        return cast("list[Part]", build_frame(head.merged.getvalue(), self._writer.finish()))
 
     def _begin_topic(self, start: int) -> None:
         entries, writer = self.entries, self._writer

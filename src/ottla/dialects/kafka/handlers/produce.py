@@ -349,7 +349,8 @@ def _find_topic(topic: TopicProduceData, context: RequestContext) -> Topic:
             raise UnknownTopicId
     else:
         found = context.broker.find_topic(topic.name)
-    if not context.allows(Operation.WRITE, Resource.TOPIC, topic.name if found is None else found.name):
+    name = topic.name if found is None else found.name
+    if not context.may_write(name, log=True):
         raise TopicAuthorizationFailed
     if found is None:
         raise UnknownTopicOrPartition

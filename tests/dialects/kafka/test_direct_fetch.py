@@ -1,0 +1,150 @@
+"""A Fetch gets the same response whether it is parsed directly or by the declared codec."""
+
+import gc
+from random import Random
+
+import pytest
+
+from ottla.broker.fetch.plan import LONG_ENTRIES, FetchEntry
+from ottla.broker.metadata.create_topics import NewTopic
+from ottla.dialects.kafka.admission import Interceptor
+from ottla.dialects.kafka.handlers.fetch_decoding import MAX_PARSED_ELEMENTS, FetchArguments
+from ottla.dialects.kafka.permissions import PERMISSIONS
+from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.codec import decode, encode
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
+from ottla.storage.log.segment import SPAN_FROM_BYTES
+from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.test_session import TOPIC, Conversation, fetch, produce
+
+VERSIONS = range(API[ApiKey.FETCH].min_version, API[ApiKey.FETCH].max_version + 1)
+FIELDS = ("replica_id", "max_wait_ms", "min_bytes", "max_bytes", "isolation_level", "session_id", "session_epoch")
+ENTRY_FIELDS = (
+    "topic",
+    "topic_id",
+    "partition",
+    "fetch_offset",
+    "max_bytes",
+    "current_leader_epoch",
+    "last_fetched_epoch",
+)
+
+
+class Observer(Interceptor):
+    def __init__(self):
+        self.has_message = []
+
+    def on_response(self, exchange, response):
+        assert response is not None
+        self.has_message.append(exchange.request is not None)
+
+
+@pytest.fixture
+def bench(tmp_path):
+    bench = Bench(tmp_path)
+    bench.controller.create_topics([NewTopic(TOPIC, 2, 1)])
+    talk = Conversation(bench)
+    for value in (b"small", bytes(SPAN_FROM_BYTES), b"small"):
+        talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(value)))
+    return bench
+
+
+def random_request(random, bench, version):
+    def topic():
+        known = {"topic": TOPIC, "topic_id": bench.broker.find_topic(TOPIC).topic_id}
+        return random.choice((known, known, {"topic": "né", "topic_id": b"id of no topic.."}))
+
+    def partition():
+        return FetchPartition(
+            partition=random.choice((0, 0, 0, 1, 2, -113)),
+            current_leader_epoch=random.choice((-1, -1, -5, 0, 7)),
+            fetch_offset=random.choice((0, 1, 2, 3, -1, 2**63 - 1)),
+            last_fetched_epoch=random.choice((-1, -5, 0)) if version >= 12 else -1,
+            partition_max_bytes=random.choice((0, 100, 1 << 20)),
+        )
+
+    forgotten = [ForgottenTopic(**topic(), partitions=[1, 5]) for _ in range(random.randrange(3))]
+    return FetchRequest(
+        replica_id=random.choice((-1, -1, -1, 2)) if version < 15 else -1,
+        max_wait_ms=random.choice((0, 500)),
+        min_bytes=random.choice((1, 1 << 20)),
+        max_bytes=random.choice((50, 1 << 21)),
+        isolation_level=random.choice((0, 0, 0, 1, 1, 2)),
+        session_epoch=random.choice((-1,) * 9 + (3,)),
+        topics=[
+            FetchTopic(**topic(), partitions=[partition() for _ in range(random.randrange(4))])
+            for _ in range(random.randrange(4))
+        ],
+        forgotten_topics_data=forgotten if version >= 7 else [],
+        rack_id="rack",
+    )
+
+
+def content(arguments):
+    entries = [(key, [getattr(entry, name) for name in ENTRY_FIELDS]) for key, entry in arguments.requested.items()]
+    return [getattr(arguments, name) for name in FIELDS], entries, arguments.forgotten
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_what_is_parsed_directly_means_the_same_to_the_codec(bench, version):
+    random = Random(version)
+    for _ in range(200):
+        body = encode(random_request(random, bench, version), version)
+        at = random.randrange(len(body))
+        for data in (body, body[:at], body[:at] + random.randbytes(1) + body[at + 1 :]):
+            parsed, copied = FetchArguments(bench.broker, version), FetchArguments(bench.broker, version)
+            if not parsed.parse(memoryview(data), 0):
+                assert data != body
+                continue
+            request = decode(FetchRequest, version, data)
+            copied.copy_fields(request)
+            for topic in request.topics:
+                copied.copy_topic(topic, topic.partitions)
+            assert content(parsed) == content(copied)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_responses_are_identical_with_and_without_interceptors(bench, version):
+    random, passive, active = Random(version), Observer(), Observer()
+    direct, observed, general = talks = [Conversation(bench) for _ in range(3)]
+    observed.session._admission.attach(passive, fast_path=False)
+    general.session._admission.attach(active)
+
+    for _ in range(300):
+        request = random_request(random, bench, version)
+        for talk in talks:
+            talk.send(talk.frame(ApiKey.FETCH, version, request))
+        bench.advance(1)
+
+    assert direct.channel.said == observed.channel.said == general.channel.said
+    assert bytes(SPAN_FROM_BYTES) in direct.channel.said
+    assert (passive.has_message, active.has_message) == ([False] * 300, [True] * 300)
+
+
+def test_no_fetch_permission_depends_on_the_interceptor_that_direct_parsing_skips():
+    assert [permission.is_checked_by_handler for permission in PERMISSIONS[ApiKey.FETCH]] == [True]
+
+
+def test_tagged_and_large_requests_are_left_to_the_codec(bench):
+    tagged = FetchRequest(replica_state=ReplicaState(replica_id=2))
+    large = FetchRequest(topics=[FetchTopic(partitions=[FetchPartition()] * MAX_PARSED_ELEMENTS)])
+    for request in (tagged, large):
+        assert not FetchArguments(bench.broker, 15).parse(memoryview(encode(request, 15)), 0)
+
+
+@pytest.mark.parametrize("partitions", [2, LONG_ENTRIES + 1])
+def test_a_delayed_fetch_is_freed_without_the_garbage_collector(bench, partitions):
+    def live_entries():
+        return sum(type(item) is FetchEntry for item in gc.get_objects())
+
+    talk, request = Conversation(bench), fetch(3)
+    request.topics[0].partitions += [FetchPartition(partition=number) for number in range(1, partitions)]
+    gc.disable()
+    try:
+        before = live_entries()
+        talk.send(talk.frame(ApiKey.FETCH, 12, request))
+        assert live_entries() == before + partitions
+        bench.advance(1)
+        assert (len(talk.answers()), live_entries()) == (1, before)
+    finally:
+        gc.enable()
