@@ -604,6 +604,19 @@ def test_very_many_requests_of_one_read_are_answered_in_many_turns(begin: Begin,
         assert base_offsets(answers) == list(range(count))
 
 
+def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
+    busy, request = begin(), fetch()
+    request.max_wait_ms = 3_600_000
+    request.topics[0].partitions += [FetchPartition(partition=number) for number in range(1, 2000)]
+    busy.one.send(busy.one.frame(ApiKey.FETCH, 12, request))
+    assert not busy.one.channel.is_reading
+
+    for _ in range(100):
+        busy.turn()
+
+    assert busy.one.channel.is_reading and not busy.one.answers()
+
+
 def test_what_waits_for_its_turn_is_received_no_further_than_it_may_be_held(begin: Begin) -> None:
     busy = begin()
     frame = busy.one.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())

@@ -219,6 +219,8 @@ class KafkaSession:
             reader.close()
         elif self._is_yielding or self._work is not None or self._mute is not None or reader.pending_bytes > HELD_BYTES:
             self._channel.pause_reading()  # also keeps end of input from overtaking the buffered requests
+        elif self._is_exclusive and not reader.pending_bytes:
+            self._channel.resume_reading()  # to notice a disconnect during the wait
 
     def _next_slice(self) -> None:
         self._is_yielding = False
@@ -435,7 +437,7 @@ class KafkaSession:
         result.listen(partial(self._after_wait, exchange, route, result, slot))
         if self._is_finishing and slot.finish_now is not None:
             slot.finish_now()
-        elif not self._is_exclusive:
+        else:
             self._advance()
 
     def _after_wait(self, exchange: Exchange, route: Route, result: DeferredResponse, slot: DeferredResponse) -> None:
