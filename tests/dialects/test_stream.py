@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import weakref
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -281,5 +282,18 @@ def test_what_is_said_after_the_end_takes_nothing_from_what_was_said_before(
         assert await pair.read(LARGE + 3) == content + b"end"
         assert await asyncio.get_running_loop().sock_recv(pair.peer, 1) == b""
         assert early.releases == 1
+
+    run(test)
+
+
+def test_a_lost_stream_frees_its_session_and_encryption():
+    async def test(pair):
+        pair.stream.start_encryption(pair.session)
+        pair.session = weakref.ref(pair.session)
+
+        pair.stream.abort()
+        await pair.gone.wait()
+
+        assert pair.session() is None
 
     run(test)

@@ -117,13 +117,14 @@ class Stream(asyncio.BufferedProtocol):
         return self._session.get_buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._session is None:  # not admitted yet: keep these bytes and leave the rest in the socket
+        session = self._session
+        if session is None:  # not admitted yet: keep these bytes and leave the rest in the socket
             self._early = self._early[:nbytes]
             self.pause_reading()
             return
         self.last_active = self._clock.monotonic()
-        self._session.received(nbytes)
-        self._account(self._session.buffered_bytes())
+        session.received(nbytes)
+        self._account(session.buffered_bytes())
 
     def eof_received(self) -> bool:
         """Let the session decide whether a half-closed connection stays open."""
@@ -137,12 +138,15 @@ class Stream(asyncio.BufferedProtocol):
         self._pump()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._is_lost = True
+        self._is_lost = self._is_closing = True
         self._release_all()
         self._account(0)
         if self._session is not None:
             self._session.lost()
         self._on_lost(self)
+        # Both refer back to this stream, and a cycle would keep their TLS buffers until a garbage collection.
+        self._session = None
+        self._encryption = None
 
     # -- what the listener calls ----------------------------------------------------------------------------------
 
