@@ -60,8 +60,11 @@ class FetchCollector:
         state.position = batch.next_offset
         return replace(batch, records=batch.records[opened.index :]) if opened.index else batch
 
-    def take_record(self, deserialize: bool = True) -> ConsumerRecord | None:
-        """Return the next record. If a deserializer raises, the position stays at that record until the next call."""
+    def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
+        """Return the next record. If a deserializer raises, the position stays at that record until the next call.
+
+        `deserialize` is the application's truth value, which compiled code would reject as a `bool`.
+        """
         opened = self._opened = self._opened or self._unpark() or self._open_next()
         if opened is None:
             return None
