@@ -100,11 +100,15 @@ SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
 def _parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Measure Ottla versus Apache Kafka and the C baseline.")
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"{', '.join(SECTIONS)} (default: all)")
-    parser.add_argument("--systems", default=",".join(("floor", *BROKERS)), help="also noida (default: %(default)s)")
+    parser.add_argument(
+        "--systems", default=",".join(("floor", *BROKERS)), help="noida adds the noida-db broker (default: %(default)s)"
+    )
     parser.add_argument("--rounds", type=int, default=5, help="samples per load and system (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.3, help="length of a sample (default: %(default)s)")
     output = parser.add_mutually_exclusive_group()
-    output.add_argument("--only", default="", metavar="REGEX", help="measure only the loads whose names match")
+    output.add_argument(
+        "--only", default="", metavar="REGEX", help="in sections that compare loads, select them by name"
+    )
     output.add_argument("--write", type=Path, metavar="PAGE", help="update this page and the chart beside it")
     options = parser.parse_args()
     unknown = {*options.sections} - {*SECTIONS} | {*options.systems.split(",")} - {*SYSTEMS}

@@ -144,6 +144,5 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc is tuned")
 def test_batch_sized_buffers_are_reused_without_page_faults():
-    assert (
-        int(subprocess.check_output([sys.executable, "-c", COUNT_FAULTS], timeout=60)) < 100
-    )  # the buffers span 768 pages
+    faults = int(subprocess.check_output([sys.executable, "-c", COUNT_FAULTS], timeout=60))
+    assert faults < 100  # the buffers span 768 pages
