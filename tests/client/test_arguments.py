@@ -1,8 +1,10 @@
 """Lists and single names are interchangeable, or the mistake is reported."""
 
+import asyncio
+
 import pytest
 
-from ottla.client import TopicPartition, sync
+from ottla.client import Consumer, TopicPartition, sync
 
 
 def test_a_consumer_accepts_lists(ottla_broker):
@@ -27,3 +29,13 @@ def test_a_name_is_not_split_into_characters(ottla_broker):
     with sync.Admin(ottla_broker.address) as admin, pytest.raises(TypeError, match="expected a list of names"):
         admin.call(lambda it: it.delete_topics("ab"))
     assert len(ottla_broker.records("a")) == 1
+
+
+def test_deserialize_is_any_truth_value(ottla_broker):
+    async def read(deserialize):
+        async with Consumer(ottla_broker.address, auto_offset_reset="earliest", value_deserializer=len) as consumer:
+            await consumer.assign_topics("orders")
+            return (await consumer.next_record(30_000, deserialize=deserialize)).value
+
+    ottla_broker.produce("orders", b"coffee")
+    assert [asyncio.run(read(deserialize)) for deserialize in (0, 1)] == [b"coffee", 6]
