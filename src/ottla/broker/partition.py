@@ -258,7 +258,7 @@ class Partition:
     ) -> PartitionRead:
         """Read whole batches from the one that holds `offset`, as far as `isolation` allows.
 
-        Raises `OffsetOutOfRange`, `KafkaStorageError`.
+        A negative `max_bytes` counts as 0. Raises `OffsetOutOfRange`, `KafkaStorageError`.
         """
         offsets = self._log.offsets(self.topic_partition)
         read = PartitionRead(offsets)
@@ -270,7 +270,7 @@ class Partition:
         if offset == end:
             read.is_caught_up = True
             return read
-        result = self._log.read(self.topic_partition, offset, ReadLimit(max_bytes, end, at_least_one_batch))
+        result = self._log.read(self.topic_partition, offset, ReadLimit(max(max_bytes, 0), end, at_least_one_batch))
         read.is_caught_up = offset > end
         read.spans = result.spans
         read.size_bytes = result.size_bytes

@@ -60,7 +60,7 @@ def random_request(random, bench, version):
             current_leader_epoch=random.choice((-1, -1, -5, 0, 7)),
             fetch_offset=random.choice((0, 1, 2, 3, -1, 2**63 - 1)),
             last_fetched_epoch=random.choice((-1, -5, 0)) if version >= 12 else -1,
-            partition_max_bytes=random.choice((0, 100, 1 << 20)),
+            partition_max_bytes=random.choice((-5, 0, 100, 1 << 20)),
         )
 
     forgotten = [ForgottenTopic(**topic(), partitions=[1, 5]) for _ in range(random.randrange(3))]
@@ -68,7 +68,7 @@ def random_request(random, bench, version):
         replica_id=random.choice((-1, -1, -1, 2)) if version < 15 else -1,
         max_wait_ms=random.choice((0, 500)),
         min_bytes=random.choice((1, 1 << 20)),
-        max_bytes=random.choice((50, 1 << 21)),
+        max_bytes=random.choice((-5, 50, 1 << 21)),
         isolation_level=random.choice((0, 0, 0, 1, 1, 2)),
         session_epoch=random.choice((-1,) * 9 + (3,)),
         topics=[
@@ -119,6 +119,16 @@ def test_responses_are_identical_with_and_without_interceptors(bench, version):
     assert direct.channel.said == observed.channel.said == general.channel.said
     assert bytes(SPAN_FROM_BYTES) in direct.channel.said
     assert (passive.has_message, active.has_message) == ([False] * 300, [True] * 300)
+
+
+def test_a_negative_partition_limit_reads_nothing_after_the_first_batch(bench):
+    talk, second, request = Conversation(bench), produce(), fetch()
+    second.topic_data[0].partition_data[0].index = 1
+    request.topics[0].partitions.append(FetchPartition(partition=1, partition_max_bytes=-5))
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, second) + talk.frame(ApiKey.FETCH, 12, request))
+
+    row = talk.answers()[1].message.responses[0].partitions[1]
+    assert (row.error_code, row.high_watermark, row.records) == (0, 1, b"")
 
 
 def test_no_fetch_permission_depends_on_the_interceptor_that_direct_parsing_skips():
