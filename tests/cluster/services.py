@@ -15,6 +15,7 @@ import subprocess
 import tempfile
 import time
 from contextlib import contextmanager, suppress
+from itertools import cycle
 from pathlib import Path
 from unittest.mock import patch
 from uuid import uuid4
@@ -23,12 +24,22 @@ WEED = Path(__file__).parents[2] / ".cache/seaweedfs/bin/weed"
 BUCKET, REGION, ACCESS_KEY, SECRET_KEY = "ottla", "us-east-1", "test-access-key", "test-secret-key"
 
 
+def _candidate_ports():
+    """A server binds its ports seconds after they are probed, so workers must not share or repeat candidates."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    ports = range(12000 + worker, 32000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
+    return cycle(random.Random().sample(ports, len(ports)))
+
+
+_CANDIDATE_PORTS = _candidate_ports()
+
+
 def free_ports(count):
     """Return unused ports below the ephemeral range, so that no client takes one while its server restarts."""
     ports = set()
     while len(ports) < count:
         with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", random.SystemRandom().randrange(12000, 32000)))
+            probe.bind(("127.0.0.1", next(_CANDIDATE_PORTS)))
             ports.add(probe.getsockname()[1])
     return list(ports)
 

@@ -132,3 +132,7 @@ def test_buckets_and_folders_behave_alike(store_url, tmp_path, is_folder):
         assert await keys(url) == ["a/small"]
 
     asyncio.run(scenario())
+
+
+def test_a_port_is_not_offered_again_before_its_server_binds_it():
+    assert not set(free_ports(500)) & set(free_ports(500))
