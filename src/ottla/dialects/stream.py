@@ -204,7 +204,7 @@ class Stream(asyncio.BufferedProtocol):
 
     def write_parts(self, parts: Sequence[Part]) -> None:
         """Queue parts for sending, in order. Spans are released even if they are never sent."""
-        if self._is_lost or self._is_closing:
+        if self._is_closing:
             _release(parts)
             return
         if all(isinstance(part, bytes) for part in parts):

@@ -63,6 +63,7 @@ class _IndexFile(ABC):
         "_filesystem",
         "_is_dirty",
         "_is_synced",
+        "_last_offset",
         "_stored",
         "max_entries",
         "path",
@@ -81,6 +82,7 @@ class _IndexFile(ABC):
         self._added: BytesWriter | None = None  # entries after `_stored`; cheaper to append to
         self._is_dirty = False
         self._count = 0
+        self._last_offset = base_offset
 
     @property
     def free_entries(self) -> int:
@@ -179,16 +181,16 @@ class _IndexFile(ABC):
     def _note_entries(self) -> None:
         """Recompute the cached values after the entries were replaced."""
         self._count = len(self._entries) // self._entry_bytes
+        self._last_offset = self._offset_at(self._count - 1) if self._count else self._base_offset
 
 
 class OffsetIndex(_IndexFile):
     """Last offset of a batch to its file position, for one segment."""
 
-    __slots__ = ("_last_offset",)
+    __slots__ = ()
 
     def __init__(self, filesystem: FileSystem, path: str, base_offset: int, max_size_bytes: int) -> None:
         super().__init__(filesystem, path, base_offset, max_size_bytes, _OFFSET_ENTRY_BYTES)
-        self._last_offset = base_offset
 
     def __getitem__(self, slot: int) -> OffsetPosition:
         at = slot * _OFFSET_ENTRY_BYTES
@@ -289,10 +291,6 @@ class OffsetIndex(_IndexFile):
     def _offset_at(self, slot: int) -> int:
         return self[slot].offset
 
-    def _note_entries(self) -> None:
-        super()._note_entries()
-        self._last_offset = self[self._count - 1].offset if self._count else self._base_offset
-
     def entries(self) -> list[OffsetPosition]:
         return [self[slot] for slot in range(len(self))]
 
@@ -300,12 +298,11 @@ class OffsetIndex(_IndexFile):
 class TimeIndex(_IndexFile):
     """Maps the largest timestamp so far to its offset, for one segment."""
 
-    __slots__ = ("_last_offset", "_last_timestamp_ms")
+    __slots__ = ("_last_timestamp_ms",)
 
     def __init__(self, filesystem: FileSystem, path: str, base_offset: int, max_size_bytes: int) -> None:
         super().__init__(filesystem, path, base_offset, max_size_bytes, _TIME_ENTRY_BYTES)
         self._last_timestamp_ms = NO_TIMESTAMP_MS
-        self._last_offset = base_offset
 
     def __getitem__(self, slot: int) -> TimestampPosition:
         relative_offset = int(self._int32_at(slot * _TIME_ENTRY_BYTES + 8))
@@ -378,8 +375,7 @@ class TimeIndex(_IndexFile):
 
     def _note_entries(self) -> None:
         super()._note_entries()
-        last = self[self._count - 1] if self._count else TimestampPosition(NO_TIMESTAMP_MS, self._base_offset)
-        self._last_timestamp_ms, self._last_offset = last
+        self._last_timestamp_ms = self._timestamp_at(self._count - 1) if self._count else NO_TIMESTAMP_MS
 
     def entries(self) -> list[TimestampPosition]:
         return [self[slot] for slot in range(len(self))]
