@@ -1,52 +1,118 @@
-"""A broker as a process of its own, for what only a process shows: exit codes, signals, what is said on the way."""
-
-from __future__ import annotations
+"""Brokers and other servers as child processes, for tests and benchmarks."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from tempfile import TemporaryDirectory
 
-SECONDS: Final = 20.0
-READY: Final = "ottla ready on "
+from tests.support.polling import wait_until
 
-
-class Process:
-    """A started broker; `address` is where it serves."""
-
-    def __init__(self, process: subprocess.Popen[str], address: str) -> None:
-        self.process = process
-        self.address = address
+OTTLA = (sys.executable, "-m", "ottla.cli.main")
+READY = "ottla ready on "
+SECONDS = 20.0
+KILL, TERM = signal.SIGKILL, signal.SIGTERM
 
 
-def command(directory: Path, *settings: str, listen: str = "127.0.0.1:0") -> list[str]:
-    """The command line of a broker on a directory."""
+class ServerProcess:
+    """A program in its own process group, with its output in `log`. Leaving the block kills what is left of it.
+
+    Other arguments are those of `subprocess.Popen`.
+    """
+
+    def __init__(self, arguments, log: Path, **options):
+        self.log = log
+        self.address = None
+        with log.open("ab") as output:
+            self._log_start = output.tell()
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            self.process = subprocess.Popen([str(word) for word in arguments], process_group=0, **streams | options)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+
+    @property
+    def printed(self) -> str:
+        """The output of this process, without that of earlier ones in the same file."""
+        return self.log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    @property
+    def is_running(self) -> bool:
+        return self.process.poll() is None
+
+    def check_running(self) -> None:
+        assert self.is_running, f"{self.process.args[0]} exited with {self.process.returncode}:\n{self.printed}"
+
+    def wait_until(self, condition, what="startup", **options):
+        """Like `polling.wait_until`, but fail with the output as soon as the process exits."""
+
+        def attempt():
+            self.check_running()
+            return condition()
+
+        return wait_until(attempt, lambda: f"{what}\n{self.printed}", **options)
+
+    def wait_for_output(self, pattern: str) -> re.Match:
+        return self.wait_until(lambda: re.search(pattern, self.printed, re.MULTILINE), f"output matching {pattern}")
+
+    def wait_until_ready(self) -> str:
+        """Wait for the ready line of `ottla serve`, and return its address."""
+        self.address = self.wait_for_output(rf"^{READY}(.+)\n")[1]
+        return self.address
+
+    def stop(self, number=TERM, seconds=60) -> int:
+        """Signal the process group and return the exit status. Fails if the process has to be killed."""
+        if self.is_running:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, number)
+        try:
+            return self.process.wait(seconds)
+        except subprocess.TimeoutExpired:
+            self.kill()
+            raise AssertionError(f"still running {seconds} s after {number.name}:\n{self.printed}") from None
+
+    def kill(self) -> None:
+        self.stop(KILL, seconds=None)
+
+
+def command(directory, *settings, listen="127.0.0.1:0", program=OTTLA) -> list[str]:
+    """Return the command line of a broker on a data directory."""
     flags = [text for setting in settings for text in ("-o", setting)]
-    return [sys.executable, "-m", "ottla.cli.main", "serve", "--data", str(directory), "--listen", listen, *flags]
+    return [*map(str, program), "serve", "--data", str(directory), "--listen", listen, *flags]
 
 
 @contextmanager
-def started(directory: Path, *settings: str, listen: str = "127.0.0.1:0") -> Iterator[Process]:
-    """Start a broker and wait for its ready line; at the end it is killed if it still runs."""
-    with subprocess.Popen(
-        command(directory, *settings, listen=listen), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
-    ) as process:
+def launched(arguments, **options):
+    """Yield a `ServerProcess` with a temporary log, which pytest shows if the block fails."""
+    with TemporaryDirectory() as folder, ServerProcess(arguments, Path(folder, "log"), **options) as server:
         try:
-            assert process.stdout is not None
-            line = process.stdout.readline()
-            assert line.startswith(READY), line
-            yield Process(process, line.removeprefix(READY).strip())
-        finally:
-            if process.poll() is None:
-                process.kill()
+            yield server
+        except Exception:
+            print(server.printed, file=sys.stderr)
+            raise
 
 
-def refused(arguments: Sequence[str], environment: dict[str, str] | None = None) -> tuple[int, str]:
-    """Run a broker that must not start; returns its exit code and what it said on standard error."""
+@contextmanager
+def serving(arguments, **options):
+    """Run any command line that starts a broker, and yield the process once it is ready."""
+    with launched(arguments, **options) as broker:
+        broker.wait_until_ready()
+        yield broker
+
+
+def started(directory, *settings, listen="127.0.0.1:0", **options):
+    """`serving` for a broker on a data directory."""
+    return serving(command(directory, *settings, listen=listen), **options)
+
+
+def refused(arguments, environment=None) -> tuple[int, str]:
+    """Run a broker that must not start; return its exit status and standard error."""
     done = subprocess.run(
         arguments,
         capture_output=True,
@@ -57,7 +123,3 @@ def refused(arguments: Sequence[str], environment: dict[str, str] | None = None)
     )
     assert READY not in done.stdout
     return done.returncode, done.stderr
-
-
-KILL: Final = signal.SIGKILL
-TERM: Final = signal.SIGTERM
