@@ -20,12 +20,12 @@ from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
 from ottla.config.broker_config import PLAINLY_EFFECTIVE, REFUSED, BrokerConfig
-from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, LISTENER_SETTINGS
+from ottla.config.broker_settings import LISTENER_SETTINGS
 from ottla.config.documentation import has_effect
 from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
 from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.reference import SECTIONS
-from ottla.config.setting import Scope, Setting
+from ottla.config.setting import Scope, inheritors
 from ottla.config.topic_settings import TOPIC_SETTINGS
 
 SOURCE = Path(__file__).parents[2] / "src" / "ottla"
@@ -47,7 +47,7 @@ GROUP_READERS = frozenset(name for name in vars(GroupSettings) if not name.start
 def test_a_setting_has_an_effect_or_says_that_it_has_none(scope: Scope) -> None:
     names = [name for _, _, its_scope, table in SECTIONS if its_scope is scope for name in table]
     silent = [name for name in names if has_effect(scope, name) and not is_effective(scope, name)]
-    assert not silent, "nothing reads these: give them their effect, or say `No effect: <reason>` in documentation.py"
+    assert not silent, "nothing reads these: give them their effect, or say `No effect: <reason>` in their `doc`"
     too_modest = [name for name in names if not has_effect(scope, name) and is_effective(scope, name)]
     assert not too_modest, "these are documented as without effect, and read"
 
@@ -119,10 +119,9 @@ def is_effective(scope: Scope, name: str) -> bool:
 
 
 def is_broker_setting_effective(name: str) -> bool:
-    setting = BROKER_SETTINGS.get(name) or DYNAMIC_ONLY_SETTINGS[name]
-    if setting.topic_configs:  # whatever else is done with them, that is what their sentence is about
-        return any(is_effective(Scope.TOPIC, topic_config) for topic_config in setting.topic_configs)
-    groups = [group for group in GROUP_SETTINGS if name in synonyms(GROUP_SETTINGS, group)]
+    if topic_settings := inheritors(TOPIC_SETTINGS, name):  # its description is about them
+        return any(is_effective(Scope.TOPIC, setting.name) for setting in topic_settings)
+    groups = [setting.name for setting in inheritors(GROUP_SETTINGS, name)]
     return (
         name in names_read(BROKER_READERS, 1)
         or name in names_read(LISTENER_READERS, 2)
@@ -131,17 +130,6 @@ def is_broker_setting_effective(name: str) -> bool:
         or any(name in bounds for bounds in BOUNDS.values())
         or any(is_effective(Scope.GROUP, group) for group in groups)
     )
-
-
-def synonyms(table: Mapping[str, Setting], name: str) -> set[str]:
-    return {synonym.name for synonym in table[name].synonyms}
-
-
-def test_what_hands_a_default_down_is_told_by_whom_it_is_handed_to() -> None:
-    """Otherwise a broker setting could count as effective by a topic setting that does not ask for it."""
-    for name, setting in BROKER_SETTINGS.items():
-        for topic_config in setting.topic_configs:
-            assert name in synonyms(TOPIC_SETTINGS, topic_config), name
 
 
 @cache

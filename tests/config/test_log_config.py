@@ -6,6 +6,7 @@ import pytest
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
+from ottla.config.setting import INT, Setting
 from ottla.config.topic_settings import TOPIC_SETTINGS, validate_topic_configs
 from ottla.errors import InvalidConfig
 from ottla.model import TimestampType
@@ -13,8 +14,9 @@ from ottla.model import TimestampType
 DEFAULTS = BrokerConfig.from_properties({})
 
 
-def test_there_is_one_field_for_each_topic_setting() -> None:
-    assert list(LogConfig._fields) == [name.replace(".", "_") for name in TOPIC_SETTINGS]
+def test_a_topic_setting_needs_no_field(monkeypatch) -> None:
+    monkeypatch.setitem(TOPIC_SETTINGS, "ottla.example", Setting("ottla.example", INT, 1))
+    assert LogConfig.resolve(DEFAULTS, {}, {"ottla.example": "2"}) == LogConfig()
 
 
 def test_without_any_setting_the_defaults_of_the_class_hold() -> None:

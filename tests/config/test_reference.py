@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.config.documentation import SENTENCES, has_effect, sentence
+from ottla.config.documentation import TABLES, has_effect, sentence
 from ottla.config.reference import SECTIONS, errors_page, settings_page, write_pages
 from ottla.config.setting import Default, Scope
 
@@ -29,7 +29,7 @@ def test_every_setting_has_a_sentence_and_every_sentence_a_setting() -> None:
             text = sentence(scope, name)
             assert text is not None, name
             assert text.endswith("."), name
-    for scope, sentences in SENTENCES.items():
+    for scope, sentences in TABLES.items():
         assert set(sentences) <= named[scope]
     assert sentence(Scope.TOPIC, "num.partitions") is None
 

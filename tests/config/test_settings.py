@@ -15,7 +15,7 @@ from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS,
 from ottla.config.client_metrics_settings import CLIENT_METRICS_SETTINGS
 from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
 from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
-from ottla.config.setting import CLUSTER_WIDE, PER_BROKER, READ_ONLY, REQUIRED, Default, Setting
+from ottla.config.setting import CLUSTER_WIDE, PER_BROKER, READ_ONLY, REQUIRED, Default, Setting, inheritors
 from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, OTTLA_TOPIC_SETTINGS, TOPIC_SETTINGS
 
 with gzip.open(Path(__file__).parents[1] / "golden" / "messages" / "configs.json.gz", "rt", encoding="utf-8") as file:
@@ -52,8 +52,8 @@ def row(setting: Setting, scope: str) -> dict[str, Any]:
             said[flag] = True
     if setting.update_mode is not None:
         said["updateMode"] = setting.update_mode.value
-    if setting.topic_configs:
-        said["topicConfigs"] = list(setting.topic_configs)
+    if scope == "broker" and (topic_settings := inheritors(TOPIC_SETTINGS, setting.name)):
+        said["topicConfigs"] = [one.name for one in topic_settings]
     return said | synonyms(setting, scope)
 
 
@@ -119,7 +119,6 @@ def test_every_synonym_and_bound_is_a_broker_setting() -> None:
     for table in (TOPIC_SETTINGS, GROUP_SETTINGS, BROKER_SETTINGS):
         for setting in table.values():
             assert all(synonym.name in BROKER_SETTINGS for synonym in setting.synonyms), setting.name
-            assert all(name in TOPIC_SETTINGS for name in setting.topic_configs), setting.name
     for name, bounds in BOUNDS.items():
         assert name in GROUP_SETTINGS
         assert all(bound is None or bound in BROKER_SETTINGS for bound in bounds), name

@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.config.broker_config import EVERY_DIRECTORY, BrokerConfig
 from ottla.config.broker_settings import DYNAMIC_ONLY_SETTINGS, LISTENER_PREFIX, broker_setting
-from ottla.config.setting import CLASS, PER_BROKER, READ_ONLY, Setting
+from ottla.config.setting import CLASS, PER_BROKER, READ_ONLY, Setting, inheritors
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigError, Value
 from ottla.errors import InvalidConfig, InvalidRequest
@@ -79,8 +79,8 @@ def _check_scope(key: str, name: str) -> None:
 
 
 def _check_value(key: str, setting: Setting, value: Value, broker: BrokerConfig) -> None:
-    for topic_config in setting.topic_configs:  # a default for topics must be valid for topics
-        TOPIC_SETTINGS[topic_config].check(key, value)
+    for topic_setting in inheritors(TOPIC_SETTINGS, setting.name):  # a default for topics must be valid for topics
+        topic_setting.check(key, value)
     if key in LISTENERS and value != broker.get(key):
         raise ConfigError(f"{key} cannot be changed while the broker runs; restart it with the new value")
     if setting.type is CLASS and value != broker.get(setting.name):

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from ottla.config import notes
 from ottla.config.setting import INT, LIST, MEDIUM, Setting, table
 from ottla.config.validators import ListOf
 from ottla.config.values import ConfigError
@@ -13,13 +14,17 @@ from ottla.errors import InvalidConfig, InvalidRequest
 
 ANY_ITEMS: Final = ListOf(may_be_empty=True)
 
-CLIENT_METRICS_SETTINGS: Final[Mapping[str, Setting]] = table(
-    [
-        Setting("interval.ms", INT, 300_000, None, MEDIUM),
-        Setting("match", LIST, (), ANY_ITEMS, MEDIUM),
-        Setting("metrics", LIST, (), ANY_ITEMS, MEDIUM),
-    ]
-)
+CLIENT_METRICS_SETTINGS: Final = table(
+    Setting("interval.ms", INT, 300_000, None, MEDIUM,
+            doc="Interval in milliseconds between pushes of a client's metrics, from 100 to 3,600,000. "
+                + notes.NO_CLIENT_METRICS),
+    Setting("match", LIST, (), ANY_ITEMS, MEDIUM,
+            doc="The clients that the subscription applies to, such as `client_id=PATTERN`; an empty list matches "
+                "all. " + notes.NO_CLIENT_METRICS),
+    Setting("metrics", LIST, (), ANY_ITEMS, MEDIUM,
+            doc="Prefixes of the metrics that clients push; an empty list requests none, `*` for all. "
+                + notes.NO_CLIENT_METRICS),
+)  # fmt: skip
 """Which clients push which metrics, and how often."""
 
 MIN_INTERVAL_MS: Final = 100

@@ -125,7 +125,7 @@ def describe_broker_default(layers: BrokerLayers, keys: Collection[str] | None =
 
 def documented(entries: Iterable[ConfigEntry], scope: Scope) -> list[ConfigEntry]:
     """Add each setting's documentation."""
-    from ottla.config.documentation import sentence  # large, and rarely needed
+    from ottla.config.documentation import sentence  # not needed at startup
 
     return [entry._replace(documentation=sentence(scope, entry.name)) for entry in entries]
 

@@ -1,4 +1,4 @@
-"""The typed config of a topic's logs: one field per topic setting, with Kafka's defaults."""
+"""The typed config of a topic's logs: one field for each topic setting that the broker reads."""
 
 from __future__ import annotations
 
@@ -28,12 +28,8 @@ class LogConfig(NamedTuple):
     file_delete_delay_ms: int = 60_000
     flush_messages: int = INT64_MAX
     flush_ms: int = INT64_MAX
-    follower_replication_throttled_replicas: tuple[str, ...] = ()
     index_interval_bytes: int = 4096
     internal_segment_bytes: int | None = None
-    leader_replication_throttled_replicas: tuple[str, ...] = ()
-    local_retention_bytes: int = -2
-    local_retention_ms: int = -2
     max_compaction_lag_ms: int = INT64_MAX
     max_decompressed_message_bytes: int = 2_147_483_639
     max_message_bytes: int = 1_048_588
@@ -44,18 +40,12 @@ class LogConfig(NamedTuple):
     min_compaction_lag_ms: int = 0
     min_insync_replicas: int = 1
     preallocate: bool = False
-    remote_copy_lag_bytes: int = -1
-    remote_copy_lag_ms: int = 0
-    remote_log_copy_disable: bool = False
-    remote_log_delete_on_disable: bool = False
-    remote_storage_enable: bool = False
     retention_bytes: int = -1
     retention_ms: int = 604_800_000
     segment_bytes: int = 1_073_741_824
     segment_index_bytes: int = 10_485_760
     segment_jitter_ms: int = 0
     segment_ms: int = 604_800_000
-    unclean_leader_election_enable: bool = False
     ottla_format: str = KAFKA_FORMAT
 
     @property
@@ -75,12 +65,13 @@ class LogConfig(NamedTuple):
         A stored value that is no longer valid counts as unset.
         """
         values: dict[str, Any] = {}
-        for setting in TOPIC_SETTINGS.values():
+        for field in cls._fields:
+            setting = TOPIC_SETTINGS[field.replace("_", ".")]
             text = overrides.get(setting.name)
             value = None if text is None else setting.parse_stored(text)
             if value is None:
                 value = _inherited(setting, broker, dynamic)
-            values[setting.name.replace(".", "_")] = value
+            values[field] = value
         values["cleanup_policy"] = frozenset(values["cleanup_policy"])
         values["message_timestamp_type"] = TIMESTAMP_TYPES[values["message_timestamp_type"]]
         return cls(**values)

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 from ottla.config.setting import DOUBLE, INT, LONG, MEDIUM, Setting, table
 from ottla.config.validators import at_least
 from ottla.config.values import INT32_MAX, INT64_MAX
 
-USER_AND_CLIENT_QUOTAS: Final[Mapping[str, Setting]] = table(
-    [
-        Setting("consumer_byte_rate", LONG, INT64_MAX, None, MEDIUM),
-        Setting("controller_mutation_rate", DOUBLE, 2147483647.0, None, MEDIUM),
-        Setting("producer_byte_rate", LONG, INT64_MAX, None, MEDIUM),
-        Setting("request_percentage", DOUBLE, 2147483647.0, None, MEDIUM),
-    ]
-)
+USER_AND_CLIENT_QUOTAS: Final = table(
+    Setting("consumer_byte_rate", LONG, INT64_MAX, None, MEDIUM,
+            doc="Bytes per second that the consumers may fetch from this broker before they are throttled."),
+    Setting("controller_mutation_rate", DOUBLE, 2147483647.0, None, MEDIUM,
+            doc="Partitions per second that may be created and deleted before the client is throttled."),
+    Setting("producer_byte_rate", LONG, INT64_MAX, None, MEDIUM,
+            doc="Bytes per second that the producers may send to this broker before they are throttled."),
+    Setting("request_percentage", DOUBLE, 2147483647.0, None, MEDIUM,
+            doc="Fraction of a thread's time, in percent, that requests may take before the client is throttled."),
+)  # fmt: skip
 """The quotas of a user, a client id, or both."""
 
-IP_QUOTAS: Final[Mapping[str, Setting]] = table(
-    [
-        Setting("connection_creation_rate", INT, INT32_MAX, at_least(0), MEDIUM),
-    ]
-)
+IP_QUOTAS: Final = table(
+    Setting("connection_creation_rate", INT, INT32_MAX, at_least(0), MEDIUM,
+            doc="Connections per second that an address may open before it is throttled."),
+)  # fmt: skip
 """The quotas of an IP address."""

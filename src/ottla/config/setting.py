@@ -1,12 +1,11 @@
 """The definition of a setting, shared by parsing, validation, DescribeConfigs and the reference pages.
 
-Names, types, defaults, validators, importance and update modes are Kafka's. Descriptions are in `documentation`, which
-is imported only when needed.
+Names, types, defaults, validators, importance and update modes are Kafka's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -85,17 +84,18 @@ class Setting:
     """A setting of one scope.
 
     `synonyms` are in order of precedence and, for a broker setting, include its own name. `ottla_default` is set if
-    Ottla's default differs from Kafka's.
+    Ottla's default differs from Kafka's. `doc` is required, except for a broker setting that is only the default of a
+    topic or group setting.
     """
 
     __slots__ = (
         "default",
+        "doc",
         "importance",
         "internal",
         "name",
         "ottla_default",
         "synonyms",
-        "topic_configs",
         "type",
         "update_mode",
         "validator",
@@ -111,7 +111,7 @@ class Setting:
         update_mode: UpdateMode | None = None,
         *,
         synonyms: tuple[Synonym, ...] = (),
-        topic_configs: tuple[str, ...] = (),
+        doc: str = "",
         internal: bool = False,
         ottla_default: Value | Default = Default.KAFKA,
     ) -> None:
@@ -122,7 +122,7 @@ class Setting:
         self.importance = importance
         self.update_mode = update_mode
         self.synonyms = synonyms
-        self.topic_configs = topic_configs
+        self.doc = doc
         self.internal = internal
         self.ottla_default = ottla_default
 
@@ -160,10 +160,14 @@ class Setting:
         return format_value(self.type, value)
 
 
-def table(settings: Iterable[Setting]) -> Mapping[str, Setting]:
+def table(*settings: Setting) -> Mapping[str, Setting]:
     """Index settings by name, in order. Raises `ValueError` for a duplicate."""
-    rows = list(settings)
-    by_name = {row.name: row for row in rows}
-    if len(by_name) != len(rows):
+    by_name = {setting.name: setting for setting in settings}
+    if len(by_name) != len(settings):
         raise ValueError("a setting appears twice in its table")
     return by_name
+
+
+def inheritors(settings: Mapping[str, Setting], broker_setting: str) -> list[Setting]:
+    """Return the topic or group settings that take their default from a broker setting."""
+    return [one for one in settings.values() if any(synonym.name == broker_setting for synonym in one.synonyms)]
