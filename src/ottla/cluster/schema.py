@@ -1,11 +1,14 @@
-"""The cluster's tables, in the PostgreSQL schema `ottla`. Lock order: cluster, leases, partitions."""
+"""The cluster's tables as first released, in the PostgreSQL schema `ottla`. Changes belong in `migrations.py`.
+
+Lock order: cluster, leases, partitions.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
 FORMAT_VERSION: Final = 1
-"""The version of the tables and of the encodings in them and in the store. Raise it with any change after a release."""
+"""A release refuses any other version. Raise it only for a table or encoding that earlier releases would misread."""
 
 CREATING: Final = "creating"
 IMPORTING: Final = "importing"

@@ -12,13 +12,13 @@ from uuid import UUID, uuid4
 
 from ottla.cluster.database import Connection, Database, Session
 from ottla.cluster.errors import ClusterError, MissingObject
+from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
 from ottla.cluster.schema import ACTIVE, CREATING, FORMAT_VERSION, TABLES
 from ottla.cluster.store import ObjectStore
 from ottla.model import format_uuid
 from ottla.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
-_CREATION_LOCK: Final = int.from_bytes(b"ottla")
 
 
 class Services(NamedTuple):
@@ -43,13 +43,13 @@ class Services(NamedTuple):
 async def open_services(
     database_url: str, store_url: str, *, cluster_id: str | None = None, create_as: str | None = ACTIVE
 ) -> Services:
-    """Connect to a cluster. The caller checks its `state` and finally calls `database.close`.
+    """Connect to a cluster and migrate its tables. The caller checks its `state` and finally calls `database.close`.
 
     Args:
         database_url: The value of `ottla.cluster.database`.
         store_url: The value of `ottla.cluster.store`.
         cluster_id: The id that the cluster must have; by default any, and a random one for a new cluster.
-        create_as: The state in which to create a missing cluster. With None nothing is written.
+        create_as: The state in which to create a missing cluster. With None it must exist.
 
     Raises:
         ClusterError: A service is unusable, belongs to another cluster or has a newer format.
@@ -62,10 +62,11 @@ async def open_services(
             if create_as is None:
                 raise ClusterError(f"{database.name} contains no Ottla cluster")
             services = await _create(session, database, store, cluster_id or format_uuid(random_uuid()), create_as)
+        if cluster_id and cluster_id != services.cluster_id:
+            raise ClusterError(f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})")
+        await migrate(session)
     finally:
         session.close()
-    if cluster_id and cluster_id != services.cluster_id:
-        raise ClusterError(f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})")
     return services
 
 
@@ -91,7 +92,7 @@ async def _create(session: Session, database: Database, store: ObjectStore, clus
     await store.put_if_absent(probe, b"")
     await store.delete([probe])
     async with session.transaction() as connection:
-        await connection.execute("select pg_advisory_xact_lock($1)", _CREATION_LOCK)
+        await connection.execute("select pg_advisory_xact_lock($1)", SCHEMA_LOCK)
         services = await _read_cluster(connection, database, store)
         if services is None:
             services = Services(database, store, cluster_id, store_id, CREATING)
@@ -100,6 +101,7 @@ async def _create(session: Session, database: Database, store: ObjectStore, clus
             await connection.execute(TABLES)
             insert = "insert into cluster (id, store_id, format_version, state) values ($1, $2, $3, $4)"
             await connection.execute(insert, cluster_id, store_id, FORMAT_VERSION, CREATING)
+            await migrate_new_tables(connection)
     await store.put_if_absent(MARKER_KEY, _marker(services))
     if await _read_marker(store) != _marker(services):
         raise _foreign_store(database, store)

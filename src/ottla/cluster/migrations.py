@@ -1,0 +1,95 @@
+"""Changes to the tables of `schema.py`, applied by the first process that knows them.
+
+Brokers of the previous release keep running during an upgrade and may be started again, so a migration only adds:
+tables, triggers, and trailing columns that have a default. It must also be quick, because its locks hold up commits.
+Never edit a released migration; append another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+import asyncpg
+
+from ottla.cluster.database import Connection, Session
+from ottla.cluster.errors import DatabaseError
+
+MIGRATIONS: Final[dict[str, str]] = {
+    # Inline payloads are deleted as fast as they are written, which throttled vacuuming cannot follow. Truncation
+    # would lock out commits.
+    "vacuum-wal-promptly": """
+        alter table wal set (
+            autovacuum_vacuum_scale_factor = 0, toast.autovacuum_vacuum_scale_factor = 0,
+            autovacuum_vacuum_cost_delay = 0, toast.autovacuum_vacuum_cost_delay = 0,
+            vacuum_truncate = false, toast.vacuum_truncate = false)
+    """,
+}
+"""The statements of each migration by name, in order. The table `migration` lists those that were applied."""
+
+SCHEMA_LOCK: Final = int.from_bytes(b"ottla")
+"""The advisory lock under which tables are created or changed."""
+LOCK_TIMEOUT_MS: Final = 200
+"""Running brokers queue behind a statement that waits for a table lock, so it gives up early and tries again."""
+LAST_LOCK_TIMEOUT_MS: Final = 1500
+"""Long enough for PostgreSQL to cancel an autovacuum that holds the lock."""
+RETRY_SECONDS: Final = 1.0
+ATTEMPTS: Final = 10
+
+_log = logging.getLogger(__name__)
+
+
+async def migrate(session: Session) -> None:
+    """Apply the missing migrations, each in its own transaction. If there are none, nothing is written.
+
+    Raises:
+        DatabaseError: A statement failed, or a table stayed locked.
+    """
+    async with session.use() as connection:
+        names = await _missing(connection)
+    for name in names:
+        for timeout_ms in [LOCK_TIMEOUT_MS] * (ATTEMPTS - 1) + [LAST_LOCK_TIMEOUT_MS]:
+            if await _try_migration(session, name, timeout_ms):
+                break
+            await asyncio.sleep(RETRY_SECONDS)
+        else:
+            raise DatabaseError(
+                f"cannot apply the schema migration {name}: another session, such as a backup, keeps the cluster's "
+                "tables locked; try again when it has ended"
+            )
+
+
+async def migrate_new_tables(connection: Connection) -> None:
+    """Apply all migrations in the transaction that created the tables."""
+    for name in MIGRATIONS:
+        await _apply(connection, name)
+
+
+async def _try_migration(session: Session, name: str, lock_timeout_ms: int) -> bool:
+    async with session.transaction() as connection:
+        await connection.execute("select pg_advisory_xact_lock($1)", SCHEMA_LOCK)
+        if name not in await _missing(connection):
+            return True
+        await connection.execute(f"set local lock_timeout = {lock_timeout_ms}")
+        try:
+            await _apply(connection, name)
+        except (asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError):
+            return False  # committing a failed transaction rolls it back
+    _log.info("applied the schema migration %s", name)
+    return True
+
+
+async def _apply(connection: Connection, name: str) -> None:
+    await connection.execute(
+        "create table if not exists migration (name text primary key, applied_at timestamptz not null default now())"
+    )
+    await connection.execute(MIGRATIONS[name])
+    await connection.execute("insert into migration (name) values ($1)", name)
+
+
+async def _missing(connection: Connection) -> list[str]:
+    has_table = "select true from pg_tables where (schemaname, tablename) = ('ottla', 'migration')"
+    rows = await connection.fetch("select name from migration") if await connection.fetchval(has_table) else []
+    applied = {name for (name,) in rows}
+    return [name for name in MIGRATIONS if name not in applied]
