@@ -30,6 +30,7 @@ from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.storage.fs.files import FileSystem
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
@@ -100,7 +101,11 @@ class Server:
 
     def readiness_problems(self) -> list[str]:
         """Return why the started broker cannot serve its clients; an empty list if it can."""
-        return (self.control.problems() if self.control else []) or readiness_problems(self.broker)
+        return self.broker.health.outages()
+
+    def _check_membership(self) -> list[Problem]:
+        messages = (self.control.problems() if self.control else []) or readiness_problems(self.broker)
+        return [Problem("membership", "broker", message, is_outage=True) for message in messages]
 
     # -- start ----------------------------------------------------------------------------------------------------
 
@@ -144,6 +149,7 @@ class Server:
             self.control.leadership.start(self._broker)
         if not self._is_read_only:
             await self._prepare_credentials(self._broker)
+        parts.health.add_check(self._check_membership)
         self._engine.start_background_tasks()
         if self._with_metrics:
             from ottla.metrics.broker import BrokerMetrics
@@ -171,6 +177,7 @@ class Server:
             create_peers=self._create_local_peers if parts.control is None else parts.control.create_peers,
             leadership=None if parts.control is None else parts.control.leadership,
             timers=self.timers,
+            health=parts.health,
             clock=self.clock,
             is_read_only=self._is_read_only,
         )

@@ -87,6 +87,21 @@ def sync_volume(path: str) -> bool:
         return False
 
 
+def boot_id() -> str:
+    """Return a string that changes whenever the machine starts, or an empty one if the system has none."""
+    with suppress(ImportError, AttributeError, OSError):
+        if _IS_LINUX:
+            with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+                return file.read().strip()
+        import ctypes
+
+        value = ctypes.create_string_buffer(64)
+        size = ctypes.byref(ctypes.c_size_t(len(value)))
+        if ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", value, size, None, ctypes.c_size_t(0)) == 0:
+            return value.value.decode()
+    return ""
+
+
 def try_lock(descriptor: int, *, is_shared: bool) -> bool:
     """Lock an open file, which must be writable unless `is_shared`. Returns False if another holder conflicts.
 

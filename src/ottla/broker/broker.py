@@ -49,6 +49,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
+from ottla.health import Health
 from ottla.model import (
     OFFSETS_TOPIC,
     TRANSACTION_TOPIC,
@@ -119,6 +120,7 @@ class Broker:
         create_peers: Callable[[Broker], Peers],
         leadership: Leadership | None = None,
         is_read_only: bool = False,
+        health: Health | None = None,
     ) -> None:
         """With `is_read_only`, every change to stored data is rejected with `PolicyViolation`."""
         self.metadata = metadata
@@ -130,6 +132,7 @@ class Broker:
         self._lease = None if leadership is None else leadership.lease
         self.clock = clock
         self.timers = timers
+        self.health = Health() if health is None else health
         self.offload = offload
         self.time_slices = TimeSlices(timers, clock)
         self.fetch_sessions = FetchSessions(

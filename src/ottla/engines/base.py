@@ -9,6 +9,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
+from ottla.health import Health
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
@@ -30,6 +31,7 @@ class EngineParts(NamedTuple):
     state: CoordinatorStore
     metadata: MetadataController
     membership: Membership
+    health: Health
     control: ControlPlane | None = None
     """Set for a cluster broker."""
 

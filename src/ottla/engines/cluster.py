@@ -18,6 +18,7 @@ from ottla.cluster.services import Services, open_services
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
+from ottla.health import Health
 from ottla.records.compression import Codec
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ class ClusterEngine:
         self._offload = offload
         self._is_read_only = is_read_only
         self._cleanup = AsyncExitStack()
+        self.health = Health()
 
     async def open(self) -> EngineParts:
         config = self._config
@@ -68,6 +70,7 @@ class ClusterEngine:
             state=ClusterStateStore(self.log, self._clock, offsets_codec),
             metadata=self.control.metadata,
             membership=self.control.membership,
+            health=self.health,
             control=self.control,
         )
 

@@ -100,6 +100,7 @@ class LocalEngine:
             state=ReadOnlyStateStore(state, self._offload) if self._is_read_only else state,
             metadata=self._metadata,
             membership=self._membership,
+            health=self._log.health,
         )
 
     def advertise(self, listener_name: str, host: str, port: int) -> None:

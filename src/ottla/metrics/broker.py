@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -31,6 +32,7 @@ LOOP_PROBE_SECONDS: Final = 0.25
 
 INFO: Final = Family("ottla_info", "The broker's identity.", ("cluster_id", "node_id", "version", "build"))
 READY: Final = Family("ottla_ready", "1 if the broker can serve its clients.")
+PROBLEMS: Final = Family("ottla_problems", "Current problems; absent if there are none.", ("kind", "severity"))
 BROKERS: Final = Family("kafka_brokers", "Live brokers in the cluster.")
 LOOP_LAG: Final = Family("ottla_event_loop_lag_seconds", "Delay of a timer that is due four times a second.")
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
@@ -102,12 +104,12 @@ class BrokerMetrics:
 
     async def _render(self) -> bytes:
         scrape = Scrape(self._broker.time_slices, self._formatted)
-        self._collect_broker(scrape)
         collect_requests(scrape, self.clients)
         collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
         await self._collect_transactions(scrape)
         await collect_groups(scrape, self._broker, self._lag)
         await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end offset
+        self._collect_broker(scrape)  # after the topics, because opening a log can reveal a problem
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())
 
@@ -115,6 +117,9 @@ class BrokerMetrics:
         broker = self._broker
         scrape.add(INFO, 1, broker.cluster_id, str(broker.node_id), __version__, build_kind())
         scrape.add(READY, not self._server.readiness_problems())
+        problems = Counter((one.kind, "outage" if one.is_outage else "warning") for one in broker.health.problems())
+        for labels, count in problems.items():
+            scrape.add(PROBLEMS, count, *labels)
         scrape.add(BROKERS, len(broker.membership.brokers(self._server.listeners[0].name)))
         for family, histogram in self._histograms.items():
             scrape.add_histogram(family, histogram)

@@ -17,11 +17,11 @@ SIZE: Final = Family("ottla_topic_size_bytes", "Size of the log segments.", _TOP
 RECORDS_IN: Final = Family("ottla_topic_produced_records_total", "Records appended by producers.", _TOPIC)
 BYTES_IN: Final = Family("ottla_topic_produced_bytes_total", "Batch bytes appended by producers.", _TOPIC)
 BYTES_OUT: Final = Family("ottla_topic_fetched_bytes_total", "Batch bytes returned by Fetch and ShareFetch.", _TOPIC)
-OFFLINE: Final = Family("ottla_offline_partitions", "Partitions whose log cannot be opened.")
+OFFLINE: Final = Family("ottla_offline_partitions", "Partitions that cannot be read or cannot be written.")
 
 
 async def collect_topics(scrape: Scrape, broker: Broker) -> None:
-    offline = 0
+    offline = set()
     for name in list(broker.image.topic_names()):
         partitions = list(broker.partitions_of(name))
         led = size_bytes = 0
@@ -32,8 +32,10 @@ async def collect_topics(scrape: Scrape, broker: Broker) -> None:
                 led += 1
                 offsets = partition.offsets()
                 size_bytes += partition.size_bytes()
-            except KafkaError as error:  # otherwise it has another leader, or was deleted meanwhile
-                offline += isinstance(error, KafkaStorageError)
+            except KafkaStorageError:
+                offline.add(partition.topic_partition)
+            except KafkaError:  # it has another leader, or was deleted meanwhile
+                continue
             else:
                 scrape.add(END_OFFSET, offsets.high_watermark, name, str(number))
                 scrape.add(START_OFFSET, offsets.log_start_offset, name, str(number))
@@ -42,4 +44,4 @@ async def collect_topics(scrape: Scrape, broker: Broker) -> None:
         scrape.add(RECORDS_IN, sum(partition.produced_records for partition in partitions), name)
         scrape.add(BYTES_IN, sum(partition.produced_bytes for partition in partitions), name)
         scrape.add(BYTES_OUT, sum(partition.fetched_bytes for partition in partitions), name)
-    scrape.add(OFFLINE, offline)
+    scrape.add(OFFLINE, len(offline | broker.health.offline_partitions()))

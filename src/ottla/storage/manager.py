@@ -26,6 +26,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
+from ottla.health import Health
 from ottla.model import (
     NO_LEADER_EPOCH,
     NO_OFFSET,
@@ -119,6 +120,10 @@ class LogManager:
     def all_directories(self) -> Sequence[LogDirectory]:
         """`directories`, plus a separate `metadata.log.dir`."""
         return self._registry.all_directories
+
+    @property
+    def health(self) -> Health:
+        return self._context.health
 
     @property
     def open_file_count(self) -> int:

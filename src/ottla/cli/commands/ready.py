@@ -1,7 +1,8 @@
 """`ottla ready`: wait until clients can create topics, produce, consume and join groups.
 
 The probe validates a topic without creating it, acquires a producer id and lists groups. It also checks that every
-partition has a leader and that the cluster is large enough for its replication factors.
+partition has a leader, that the cluster is large enough for its replication factors, and that no broker reports an
+outage (`ottla.health`).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, clus
 from ottla.cli.common.output import DONE, code_of, describe_error, print_json, run, say, say_error
 from ottla.cli.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
-from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.errors import ClusterUnreachable
 from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
 from ottla.errors import (
@@ -28,6 +29,7 @@ from ottla.errors import (
     LeaderNotAvailable,
     UnsupportedVersion,
 )
+from ottla.health import OUTAGES_ENTRY
 
 PROBE_TOPIC: Final = "ottla-ready-probe"
 PAUSE_SECONDS: Final = 0.05
@@ -101,11 +103,11 @@ async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError |
     admin = Admin(bootstrap, cluster=replace(settings, api_timeout_ms=0))  # retries would hide the cause in a timeout
     try:
         await admin.start()
+        await _check_brokers(admin)
         probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
         result = probe.get(PROBE_TOPIC)
         if isinstance(result, KafkaError) and result.retriable:
             return result
-        await _check_topics(admin)
         await admin.acquire_producer_id()
         with suppress(UnsupportedVersion):  # brokers before 2.6 cannot filter, and listing all groups is expensive
             await admin.groups.list_groups(states=[NO_GROUPS_STATE])
@@ -116,8 +118,8 @@ async def _first_failure(bootstrap: str, timeout_seconds: float) -> KafkaError |
     return None
 
 
-async def _check_topics(admin: Admin) -> None:
-    """Raise if a partition has no leader, or a topic that clients need cannot be created."""
+async def _check_brokers(admin: Admin) -> None:
+    """Raise if a partition has no leader, a topic that clients need cannot be created, or a broker has an outage."""
     topics = await admin.list_topics(include_internal=True)
     live = {broker.node_id for broker in (await admin.describe_cluster()).brokers}
     if not live:
@@ -129,20 +131,26 @@ async def _check_topics(admin: Admin) -> None:
                     f"{topic.name}-{partition.partition} has no leader: it is assigned to {list(partition.replicas)} "
                     f"and the live brokers are {sorted(live)}"
                 )
-    factors = await _replication_factors(admin, min(live))
+    described = [await _describe_broker(admin, node_id) for node_id in sorted(live)]
+    factors = _replication_factors(described[0])
     if problems := replication_problems(factors, len(live), {topic.name for topic in topics}):
         raise InvalidReplicationFactor(problems[0])
+    for entries in described:
+        if OUTAGES_ENTRY in entries and (outages := entries[OUTAGES_ENTRY].value):
+            raise BrokerNotAvailable(outages)
 
 
-async def _replication_factors(admin: Admin, node_id: int) -> dict[str, int]:
-    """Return the factors that matter for readiness; none if the broker does not reveal its settings."""
+async def _describe_broker(admin: Admin, node_id: int) -> dict[str, ConfigEntry]:
+    """Return the entries that matter for readiness; none if the broker does not reveal its settings."""
     resource = ConfigResource.broker(node_id)
     try:
-        entries = (await admin.describe_configs([resource], list(REPLICATION_FACTORS))).get(resource, {})
+        entries = (await admin.describe_configs([resource], [*REPLICATION_FACTORS, OUTAGES_ENTRY])).get(resource, {})
     except UnsupportedVersion:
         return {}
-    if isinstance(entries, KafkaError):
-        return {}
+    return {} if isinstance(entries, KafkaError) else entries
+
+
+def _replication_factors(entries: dict[str, ConfigEntry]) -> dict[str, int]:
     # A single Kafka broker often keeps the default of 3 for features that it does not use.
     return {
         name: int(entry.value)

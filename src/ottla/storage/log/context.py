@@ -7,6 +7,7 @@ from functools import partial
 
 from ottla.clock import Clock
 from ottla.engine import Offload
+from ottla.health import Health
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
@@ -16,7 +17,16 @@ from ottla.storage.fs.files import FileSystem
 class LogContext:
     """File access, the clock, flush scheduling and the high watermark listener."""
 
-    __slots__ = ("clock", "filesystem", "offload", "on_advance", "open_files", "schedule_flush", "syncs_appends")
+    __slots__ = (
+        "clock",
+        "filesystem",
+        "health",
+        "offload",
+        "on_advance",
+        "open_files",
+        "schedule_flush",
+        "syncs_appends",
+    )
 
     def __init__(
         self,
@@ -27,8 +37,10 @@ class LogContext:
         open_files: OpenFiles,
         schedule_flush: Callable[[Flushable], None],
         syncs_appends: bool,
+        health: Health | None = None,
     ) -> None:
         self.clock = clock
+        self.health = Health() if health is None else health
         self.filesystem = filesystem
         self.offload = offload
         self.open_files = open_files

@@ -16,7 +16,9 @@ from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
 from ottla.config.alter import check_resource
 from ottla.config.describe import (
+    UNKNOWN_TYPE,
     ConfigEntry,
+    ConfigSource,
     describe_broker,
     describe_broker_default,
     describe_client_metrics,
@@ -29,6 +31,7 @@ from ottla.config.setting import Scope
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
+from ottla.health import OUTAGES_ENTRY
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -115,7 +118,21 @@ def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEnt
     if not resource.resource_name:
         return describe_broker_default(layers, resource.configuration_keys)
     check_resource(resource.resource_type, resource.resource_name, broker.node_id)
-    return describe_broker(layers, resource.configuration_keys)
+    entries = describe_broker(layers, resource.configuration_keys)
+    if OUTAGES_ENTRY in (resource.configuration_keys or ()):
+        outages = ". ".join(broker.health.outages())
+        entries.append(
+            ConfigEntry(
+                OUTAGES_ENTRY,
+                outages,
+                ConfigSource.DEFAULT,
+                is_sensitive=False,
+                read_only=True,
+                config_type=UNKNOWN_TYPE,
+                synonyms=(),
+            )
+        )
+    return entries
 
 
 def _loggers(resource: DescribeConfigsResource, broker: Broker) -> list[ConfigEntry]:
