@@ -100,7 +100,8 @@ class FileSpan(Protocol):
     """A leased byte range of a segment file. The file stays open until `release`, even if it is deleted."""
 
     @property
-    def file_descriptor(self) -> int: ...
+    def file_descriptor(self) -> int:
+        """The file to send from, or -1 if only `read` returns the bytes. Such a span is always resident."""
 
     @property
     def position(self) -> int: ...

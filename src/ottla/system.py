@@ -133,6 +133,17 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
             raise
 
 
+def write_at(descriptor: int, data: bytes, position: int) -> None:
+    """Write all of `data` at `position` of a file that is open for appending. Raises `OSError`."""
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, 0)  # with O_APPEND, Linux ignores the position
+    try:
+        written = os.pwrite(descriptor, data, position)
+        while written < len(data):
+            written += os.pwrite(descriptor, data[written:], position + written)
+    finally:
+        fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_APPEND)
+
+
 def is_cached(descriptor: int, position: int, size_bytes: int) -> bool:
     """Return False if the first or last byte of a range is known not to be in the page cache."""
     if _RWF_NOWAIT:

@@ -291,7 +291,7 @@ class Stream(asyncio.BufferedProtocol):
                     self._warm(part)
                     return
                 self._ready = part
-            if part.size_bytes < SENDFILE_FROM_BYTES:
+            if part.size_bytes < SENDFILE_FROM_BYTES or part.file_descriptor < 0:
                 gathered.append(part.read())
                 part.release()
                 queue.popleft()

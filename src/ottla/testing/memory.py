@@ -1,8 +1,9 @@
 """An in-memory file system that simulates crashes and power loss.
 
 Data is durable once its file is synced, and a name once its directory is. After a power cut, an unsynced append may be
-truncated, zero-filled or have a hole. A rewritten file may have its old, new or partial content. Any subset of the
-unsynced name changes survives, but each rename is atomic.
+truncated, zero-filled or have a hole. A rewritten file may have its old, new or partial content, and each sector
+that was overwritten in place is old or new. Any subset of the unsynced name changes survives, but each rename is
+atomic.
 """
 
 from __future__ import annotations
@@ -17,17 +18,19 @@ from ottla.clock import Clock
 __all__ = ["MemoryFile", "MemoryFileSystem", "MemoryLock"]
 
 _DESCRIPTORS = 100_000
+_SECTOR_BYTES = 512
 
 
 class _Inode:
     """A file's current content and its durable content."""
 
-    __slots__ = ("_unwritten", "data", "durable", "modified_ms")
+    __slots__ = ("_is_overwritten", "_unwritten", "data", "durable", "modified_ms")
 
     def __init__(self, data: bytes = b"", durable: bytes = b"") -> None:
         self.data = bytearray(data)
         self.durable = durable
         self.modified_ms = 0
+        self._is_overwritten = False
         self._unwritten: list[slice] = []
         """Ranges that a failed sync marked clean without writing them."""
 
@@ -42,6 +45,14 @@ class _Inode:
     def rewrite(self, data: bytes | bytearray | memoryview) -> None:
         self.data[:] = data
         self._unwritten.clear()
+        self._is_overwritten = False
+
+    def overwrite(self, data: bytes, position: int) -> None:
+        end = position + len(data)
+        self.data[position:end] = data
+        self._is_overwritten = True
+        before = [slice(one.start, min(one.stop, position)) for one in self._unwritten if one.start < position]
+        self._unwritten = before + [slice(max(one.start, end), one.stop) for one in self._unwritten if one.stop > end]
 
     def truncate(self, size_bytes: int) -> None:
         del self.data[size_bytes:]
@@ -67,6 +78,8 @@ class _Inode:
         if durable.startswith(data):  # truncated
             return dice.choice((durable, data))
         if not data.startswith(durable):
+            if self._is_overwritten:
+                return _mix_sectors(durable, data, dice)
             return dice.choice((durable, data, data[: dice.randrange(len(data) + 1)], bytes(len(data))))
         unsynced = data[len(durable) :]
         kept = dice.choice((0, len(unsynced), dice.randrange(len(unsynced) + 1)))
@@ -77,6 +90,15 @@ class _Inode:
             hole = dice.randrange(len(unsynced) - kept + 1)
             return durable + unsynced[:kept] + bytes(hole) + unsynced[kept + hole :]
         return durable + unsynced[:kept]
+
+
+def _mix_sectors(old: bytes, new: bytes, dice: Random) -> bytes:
+    size_bytes = dice.choice((len(old), len(new)))
+    old, new = old.ljust(size_bytes, b"\0"), new + old[len(new) :]
+    written_share = dice.choice((0, 1 / 2, 1))
+    sectors = range(0, size_bytes, _SECTOR_BYTES)
+    mixed = b"".join((new if dice.random() < written_share else old)[at : at + _SECTOR_BYTES] for at in sectors)
+    return mixed[:size_bytes]
 
 
 class _NameChange:
@@ -118,6 +140,10 @@ class MemoryFile:
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
         for part in parts:
             self.append(part)
+
+    def pwrite(self, data: bytes, position: int) -> None:
+        self._inode.overwrite(data, position)
+        self._inode.modified_ms = self._clock.wall_ms()
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         return bytes(self._inode.data[position : position + size_bytes])

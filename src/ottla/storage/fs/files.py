@@ -25,6 +25,7 @@ from ottla.system import (
     sync_data,
     sync_volume,
     try_lock,
+    write_at,
 )
 
 _NEW_FILE_MODE: Final = 0o644
@@ -58,6 +59,9 @@ class File(Protocol):
 
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
         """Append several buffers with one vectored write. Raises `OSError`, possibly after a partial write."""
+
+    def pwrite(self, data: bytes, position: int) -> None:
+        """Write `data` at `position`, which is at most the size. Raises `OSError`, possibly after a partial write."""
 
     def pread(self, size_bytes: int, position: int) -> bytes:
         """Return up to `size_bytes` from `position`; fewer only at the end of the file."""
@@ -175,6 +179,9 @@ class LocalFile:
             written = os.write(self.descriptor, rest)  # not within the slice: mypyc 2.4.1 would call it twice
             rest = rest[written:]
 
+    def pwrite(self, data: bytes, position: int) -> None:
+        write_at(self.descriptor, data, position)
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         data = os.pread(self.descriptor, size_bytes, position)
         if len(data) == size_bytes or not data:
@@ -224,6 +231,10 @@ class _HardLinkedFile(LocalFile):
     def append_all(self, parts: Sequence[memoryview | bytearray]) -> None:
         self._unshare()
         super().append_all(parts)
+
+    def pwrite(self, data: bytes, position: int) -> None:
+        self._unshare()
+        super().pwrite(data, position)
 
     def truncate(self, size_bytes: int) -> None:
         if self._shared_path is None or size_bytes != self.size():

@@ -2,7 +2,7 @@
 
 A read-only broker runs normal recovery on the overlay, which keeps all changes in memory. Truncating, renaming and
 removing copy nothing. A file is copied into memory when it is appended to, which happens only to the active segment of
-the metadata log.
+the metadata log. Ranges that the journal restores are held as patches, without copying their segments.
 
 Underlying files are opened read-only, so read-only mounts work, and directory locks are shared. A missing lock file is
 not created: a directory in use always has one.
@@ -110,15 +110,28 @@ def open_anonymous(data: bytes | bytearray) -> LocalFile:
 class _Entry:
     """A file's content: a prefix of an underlying file, or bytes in memory."""
 
-    __slots__ = ("below", "data", "modified_ms", "size_bytes")
+    __slots__ = ("below", "data", "modified_ms", "patches", "size_bytes")
 
     def __init__(self, below: str | None, size_bytes: int, modified_ms: int) -> None:
         self.below = below
         """The underlying file's path, or None once the content is in memory."""
         self.size_bytes = size_bytes
-        """The length of the prefix."""
+        """The length of the prefix, which patches may extend past the underlying file."""
+        self.patches: list[tuple[int, bytes]] = []
+        """The position and content of each range that was written over the prefix."""
         self.data = bytearray()
         self.modified_ms = modified_ms
+
+    def patch(self, below: bytes, position: int, size_bytes: int) -> bytes:
+        """Return a range of the prefix, given what the underlying file has there."""
+        if not self.patches:
+            return below
+        patched = bytearray(below.ljust(size_bytes, b"\0"))
+        for at, data in self.patches:
+            start, end = max(at, position), min(at + len(data), position + size_bytes)
+            if start < end:
+                patched[start - position : end - position] = data[start - at : end - at]
+        return bytes(patched)
 
 
 class OverlayFile:
@@ -138,9 +151,12 @@ class OverlayFile:
 
     @property
     def descriptor(self) -> int:
-        """The underlying file's descriptor or, for content in memory, that of a copy taken on first use."""
+        """The underlying file's descriptor or, for content in memory, that of a copy taken on first use.
+
+        A patched file has none, and returns -1.
+        """
         if self._entry.below is not None and self._file is not None:
-            return self._file.descriptor
+            return -1 if self._entry.patches else self._file.descriptor
         if self._copy is None:
             self._copy = open_anonymous(self._entry.data)
         return self._copy.descriptor
@@ -153,11 +169,20 @@ class OverlayFile:
         for part in parts:
             self.append(part)
 
+    def pwrite(self, data: bytes, position: int) -> None:
+        entry = self._entry
+        if entry.below is None:
+            entry.data[position : position + len(data)] = data
+        elif self.pread(len(data), position) != data:
+            entry.patches.append((position, data))
+            entry.size_bytes = max(entry.size_bytes, position + len(data))
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         entry = self._entry
         if entry.below is None or self._file is None:
             return bytes(entry.data[position : position + size_bytes])
-        return self._file.pread(max(0, min(size_bytes, entry.size_bytes - position)), position)
+        size_bytes = max(0, min(size_bytes, entry.size_bytes - position))
+        return entry.patch(self._file.pread(size_bytes, position), position, size_bytes)
 
     def size(self) -> int:
         return self._files.size_of(self._entry)
@@ -178,7 +203,7 @@ class OverlayFile:
         """Memory is not reserved."""
 
     def is_resident(self, position: int, size_bytes: int) -> bool:
-        if self._entry.below is None or self._file is None:
+        if self._entry.below is None or self._file is None or self._entry.patches:
             return True
         return self._file.is_resident(position, size_bytes)
 
@@ -317,7 +342,7 @@ class OverlayFileSystem:
     def _bytes_of(self, entry: _Entry) -> bytes:
         if entry.below is None:
             return bytes(entry.data)
-        return self._below.read(entry.below)[: entry.size_bytes]
+        return entry.patch(self._below.read(entry.below)[: entry.size_bytes], 0, entry.size_bytes)
 
     def _find(self, path: str) -> _Entry | None:
         directory, _, name = path.rpartition("/")

@@ -105,6 +105,17 @@ class FaultyFile:
         for part in parts:
             self.append(part)
 
+    def pwrite(self, data: bytes, position: int) -> None:
+        try:
+            is_last = self._faults.meet("pwrite", self._path)
+        except OSError:
+            self._file.pwrite(data[: self._faults.random.randrange(len(data))], position)
+            raise
+        if is_last:
+            self._file.pwrite(data[: self._faults.random.randrange(len(data) + 1)], position)
+            raise PowerCut
+        self._file.pwrite(data, position)
+
     def pread(self, size_bytes: int, position: int) -> bytes:
         self._faults.check("pread", self._path)
         return self._file.pread(size_bytes, position)
