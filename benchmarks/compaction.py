@@ -21,7 +21,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.report import describe_machine, format_table
 from benchmarks.systems import ROOT, SYSTEMS, prepare_loadgen
 from benchmarks.target import Target
@@ -29,6 +29,7 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.testing.cluster import running_broker
+from tests.support.ports import find_free_port
 
 TOPIC: Final = "compacted"
 BATCH_BYTES: Final = 16 * 1024

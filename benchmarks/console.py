@@ -15,17 +15,18 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
 
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, describe_machine, progress, write_into
 from benchmarks.wire import Connection, Frame, fetch_request
 from ottla.client import Admin, OffsetAndMetadata, Producer, TopicPartition
 from ottla.client.admin.admin import NewTopic
+from tests.support.ports import find_free_port
 
 OTTLA: Final = [sys.executable, "-m", "ottla.cli.main"]
 TOPICS: Final = 1000
@@ -51,15 +52,6 @@ def get(port: int, path: str) -> bytes:
         if response.status != 200:
             raise ConnectionError(f"{path}: status {response.status}")
         return response.read()
-
-
-def wait_until_ready(port: int) -> None:
-    for _ in range(300):
-        with suppress(ConnectionError):
-            get(port, "/static/logo.svg")  # also loads the console
-            return
-        time.sleep(0.1)
-    raise TimeoutError("the broker did not start")
 
 
 async def populate(address: str) -> None:
@@ -141,7 +133,7 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="bench-console-") as scratch,
         running([*OTTLA, "serve", "--data", f"{scratch}/data", *flags], Path(scratch, "log")) as server,
     ):
-        wait_until_ready(port)
+        server.wait_until(lambda: get(port, "/static/logo.svg"), ignoring=ConnectionError)  # also loads the console
         progress("creating topics and groups")
         asyncio.run(populate(address))
         measure(sheet, "First scrape", server, address, partial(get, port, "/metrics"))

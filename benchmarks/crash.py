@@ -20,7 +20,6 @@ import os
 import random
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -31,13 +30,13 @@ from typing import Final
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]  # its stubs forget to export it
 
-from benchmarks.processes import find_free_port
 from benchmarks.systems import SYSTEMS, Unavailable
 from benchmarks.writers import Committer, ConfluentWriter, OurWriter, PlainWriter, Writer
+from tests.support.ports import find_free_port
+from tests.support.process import ServerProcess
 
 READY_TIMEOUT_S: Final = 60.0
 LONGEST_ROUND_S: Final = 2.0
-POLL_S: Final = 0.02
 SETTINGS: Final = (
     "log.segment.bytes=1048576",
     "log.cleaner.backoff.ms=200",
@@ -68,39 +67,23 @@ class Victim:
         flags = [text for setting in SETTINGS for text in ("-o", setting)]
         self._command = [*SYSTEMS["ottla"].command(folder, port), *flags]
         self._log = folder / "log"
-        self._process: subprocess.Popen[bytes] | None = None
+        self._server: ServerProcess | None = None
 
     def begin(self) -> None:
-        with self._log.open("ab") as log:
-            log.write(b"---- start\n")
-            log.flush()
-            self._begun_at = log.tell()
-            self._process = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self._server = ServerProcess(self._command, self._log)
 
     def wait_until_ready(self) -> None:
-        deadline = time.monotonic() + READY_TIMEOUT_S
-        while "ottla ready on " not in self.said:
-            if not self.is_alive or time.monotonic() > deadline:
-                raise Lost(f"the broker did not start: {self.said[-2000:]}")
-            time.sleep(POLL_S)
+        self._server.wait_until_ready()
 
     @property
     def is_alive(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    @property
-    def said(self) -> str:
-        """The broker's output since its last startup."""
-        return self._log.read_bytes()[self._begun_at :].decode(errors="replace")
+        return self._server is not None and self._server.is_running
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:
-        if self._process is None:
-            return
-        if "Traceback" in self.said:
-            raise Lost(f"the broker was surprised: {self.said[-3000:]}")
-        self._process.send_signal(number)
-        self._process.wait(READY_TIMEOUT_S)
-        self._process = None
+        output = self._server.printed
+        self._server.stop(number)
+        if "Traceback" in output:
+            raise Lost(f"the broker logged a traceback: {output[-3000:]}")
 
 
 def read(address: str, topic: str, offset: int) -> Iterator[Message]:

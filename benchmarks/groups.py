@@ -21,7 +21,7 @@ from typing import Any, Final
 import uvloop
 
 from benchmarks.group_load import Connection, connect, run_load
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, describe_machine, write_into
 from benchmarks.systems import System, available
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
@@ -37,6 +37,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.records.hashing import coordinator_partition
+from tests.support.ports import find_free_port
 
 SHARDS: Final = 50
 GROUPS: Final = 1_000

@@ -6,74 +6,49 @@ Measurements include child processes, so that a launcher script does not hide th
 from __future__ import annotations
 
 import os
-import random
-import signal
-import socket
-import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+from tests.support.process import ServerProcess
 
 STOP_TIMEOUT_S: Final = 120.0
 
 
-PORTS: Final = range(20_000, 32_000)
-"""Below the ephemeral range, so that no outgoing connection takes the port before the server binds it."""
+def process_tree(root: int) -> list[int]:
+    """Return the ids of a process and of everything that it started."""
+    pids = [root]
+    for pid in pids:
+        pids += [int(child) for child in _read(Path(f"/proc/{pid}/task/{pid}/children")).split()]
+    return pids
 
 
-def find_free_port(count: int = 1) -> int:
-    """Return the first of `count` consecutive free loopback ports."""
-    while True:
-        first = random.choice(PORTS)
-        if all(_is_free(port) for port in range(first, first + count)):
-            return first
+def cpu_seconds(root: int) -> float:
+    """Return the CPU time that a process tree has used so far, user and system."""
+    seconds = 0.0
+    for pid in process_tree(root):
+        with suppress(OSError):  # the process has exited
+            seconds += time.clock_gettime(~pid << 3 | 2)  # clock_getcpuclockid(3); /proc counts only 10 ms ticks
+    return seconds
 
 
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
-@dataclass(frozen=True, slots=True)
-class Running:
-    """A started server."""
-
-    process: subprocess.Popen[bytes]
-    log: Path
+class Running(ServerProcess):
+    """A server whose use of resources can be read."""
 
     @property
     def family(self) -> list[int]:
-        """The process ids of the server and everything that it started."""
-        pids = [self.process.pid]
-        for pid in pids:
-            pids += [int(child) for child in _read(Path(f"/proc/{pid}/task/{pid}/children")).split()]
-        return pids
+        return process_tree(self.process.pid)
 
     def cpu_seconds(self) -> float:
-        """CPU time used so far, user and system."""
-        seconds = 0.0
-        for pid in self.family:
-            with suppress(OSError):  # the process has exited
-                seconds += time.clock_gettime(~pid << 3 | 2)  # clock_getcpuclockid(3); /proc counts only 10 ms ticks
-        return seconds
+        return cpu_seconds(self.process.pid)
 
     def jit_seconds(self) -> float:
         """The part of `cpu_seconds` that a JVM's compiler threads used."""
         tasks = Path(f"/proc/{self.process.pid}/task").iterdir()
         compilers = [task for task in tasks if "CompilerThre" in _read(task / "comm")]
         return sum(int(_read(task / "schedstat").partition(" ")[0] or 0) for task in compilers) / 1e9
-
-    def kill(self) -> None:
-        """End the server with SIGKILL."""
-        os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
 
     def resident_mb(self) -> float:
         """Memory in use, in MB."""
@@ -82,7 +57,7 @@ class Running:
 
     def log_tail(self, characters: int = 300) -> str:
         """The end of the server's output."""
-        return self.log.read_text(errors="replace")[-characters:].strip()
+        return self.printed[-characters:].strip()
 
 
 def _read(path: Path) -> str:
@@ -96,29 +71,8 @@ def _read(path: Path) -> str:
 @contextmanager
 def running(command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None) -> Iterator[Running]:
     """Start a server in a process group of its own and stop it at the end: SIGTERM first, then SIGKILL."""
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            env={**os.environ, **(environment or {})},
-            start_new_session=True,
-        )
+    server = Running(command, log, env={**os.environ, **(environment or {})})
     try:
-        yield Running(process, log)
+        yield server
     finally:
-        if process.returncode is None:
-            _stop(process)
-
-
-def _stop(process: subprocess.Popen[bytes]) -> None:
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        try:
-            os.killpg(process.pid, number)
-            process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            continue
-        except ProcessLookupError:
-            pass
-        return
+        server.stop(seconds=STOP_TIMEOUT_S)

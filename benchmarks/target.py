@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.systems import System, prepare_loadgen
 from benchmarks.wire import TIMEOUT_S, Connection, fetch_request
 from ottla.errors import TopicAlreadyExists
 from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
+from tests.support.ports import find_free_port
 
 READY_TIMEOUT_S: Final = 150
 

@@ -24,9 +24,10 @@ from typing import Final
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.systems import SYSTEMS
 from ottla.security.development import create_setup
+from tests.support.ports import find_free_port
 
 OTTLA: Final = str(Path(sys.executable).with_name("ottla"))
 RECORD: Final = os.urandom(10_000)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.processes import Running, find_free_port, running
+from benchmarks.processes import Running, running
 from benchmarks.systems import KAFKA_JVM, SYSTEMS, kafka_home
 from benchmarks.target import LoadFailed
 from benchmarks.wire import TIMEOUT_S, Connection, produce_request
@@ -19,6 +18,7 @@ from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopic
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.random_ids import random_uuid
+from tests.support.ports import find_free_port
 
 NODES: Final = (1, 2, 3)
 
@@ -103,13 +103,7 @@ class Brokers(ExitStack):
             return connection.call(MetadataRequest(topics=named, allow_auto_topic_creation=False), 8)
 
     def _wait(self, what: str, is_done: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + TIMEOUT_S
-        while time.monotonic() < deadline and self.processes[1].process.poll() is None:
-            with suppress(OSError):
-                if is_done():
-                    return
-            time.sleep(0.1)
-        raise LoadFailed(f"{what} did not finish: {[server.log_tail() for server in self.processes.values()]}")
+        self.processes[1].wait_until(is_done, what, seconds=TIMEOUT_S, ignoring=OSError)
 
     def _kafka_command(self, node: int, folder: Path) -> list[str]:
         port, scripts, file = self._ports[node], kafka_home() / "bin", folder / "server.properties"

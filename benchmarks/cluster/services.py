@@ -13,7 +13,7 @@ from typing import Final
 
 import asyncpg
 
-from benchmarks.processes import Running
+from benchmarks.processes import cpu_seconds
 from ottla.cluster.data.committer import MAX_UPLOADS, OBJECT_BYTES
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.store import ObjectStore
@@ -64,7 +64,7 @@ class Services:
 
     def _clocks(self) -> dict[str, float]:
         servers = {"database_cpu": self._postgres, "store_cpu": self._seaweedfs}
-        cpu = {name: Running(one.process, one.directory / "log").cpu_seconds() for name, one in servers.items()}
+        cpu = {name: cpu_seconds(one.process.pid) for name, one in servers.items()}
         return cpu | {"seconds": time.perf_counter()}
 
     def _counters(self) -> dict[str, float]:

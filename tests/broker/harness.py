@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from ottla.broker.fetch.plan import FetchEntry
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.model import ZERO_TOPIC_ID
-from ottla.records.builder import BatchBuilder
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
+from tests.support.batches import writable_batch
 
 TOPIC = "t"
 
@@ -26,10 +26,7 @@ async def broker_with_topic(*, partitions: int = 1, **settings: str) -> AsyncIte
 
 def batch(*values: bytes, timestamp_ms: int = 1_750_000_000_000) -> memoryview:
     """Return a batch as a producer sends it, in memory that may be written."""
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(timestamp_ms, None, value)
-    return memoryview(bytearray(builder.build()))
+    return memoryview(writable_batch(*values, timestamp_ms=timestamp_ms))
 
 
 def append(running: RunningBroker, *values: bytes, partition: int = 0) -> int:

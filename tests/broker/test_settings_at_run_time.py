@@ -24,8 +24,8 @@ from ottla.errors import (
     MessageTooLarge,
 )
 from ottla.model import TimestampType
-from ottla.records.builder import BatchBuilder
 from ottla.testing.cluster import running_broker
+from tests.support.batches import append_values
 
 TOPIC, BROKER, GROUP = ResourceType.TOPIC, ResourceType.BROKER, ResourceType.GROUP
 SET, DELETE = 0, 1
@@ -37,9 +37,7 @@ def alter(broker: Broker, resource_type: ResourceType, name: str, *changes: tupl
 
 
 def produce(broker: Broker, topic: str, value_bytes: int) -> Ticket:
-    builder = BatchBuilder()
-    builder.append(broker.clock.wall_ms(), None, bytes(value_bytes))
-    return broker.append(broker.partition(topic, 0), memoryview(bytearray(builder.build())))
+    return append_values(broker, topic, bytes(value_bytes))
 
 
 def on_broker(check: Callable[[Broker], None], **settings: str) -> None:

@@ -18,7 +18,8 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic
 from ottla.testing.cluster import broker_in_thread
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER, grant, revoke
-from tests.support.wire import batch, fetch_request, on_broker, produce_request
+from tests.support.batches import batch
+from tests.support.wire import fetch_request, on_broker, produce_request
 
 DENIED = 29
 TOPIC = "abc"

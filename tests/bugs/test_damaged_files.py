@@ -19,8 +19,9 @@ from ottla.server import StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from tests.storage.harness import make_batch, make_manager
+from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
-from tests.support.wire import Room, batch, batches_of, open_room, room_at
+from tests.support.wire import Room, batches_of, open_room, room_at
 
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000
 BATCHES: Final = 24

@@ -6,7 +6,8 @@ import asyncio
 from pathlib import Path
 
 from ottla.model import EARLIEST_TIMESTAMP
-from tests.support.wire import Room, batch, on_broker, open_room, produce_request
+from tests.support.batches import batch
+from tests.support.wire import Room, on_broker, open_room, produce_request
 
 OFFSET_OUT_OF_RANGE = 1
 POLICY_VIOLATION = 44

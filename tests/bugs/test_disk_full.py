@@ -20,8 +20,9 @@ from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from ottla.server import Server
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem
+from tests.support.batches import batch
 from tests.support.small_disk import SmallDisk
-from tests.support.wire import ACKS_ALL, Room, batch, room_at
+from tests.support.wire import ACKS_ALL, Room, room_at
 
 FULL = KafkaStorageError.code
 NEEDS_ROOM = {"append", "create", "write", "make_directory"}

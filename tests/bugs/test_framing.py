@@ -18,7 +18,8 @@ from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.schema import Message
-from tests.support.wire import Peer, Room, batch, fetch_request, frame, on_broker, produce_request, read_answer, sized
+from tests.support.batches import batch
+from tests.support.wire import Peer, Room, fetch_request, frame, on_broker, produce_request, read_answer, sized
 
 UNSUPPORTED_VERSION = 35
 INVALID_REQUEST = 42

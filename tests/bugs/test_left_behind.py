@@ -19,8 +19,9 @@ from ottla.protocol.messages.fetch import ForgottenTopic
 from ottla.protocol.messages.get_telemetry_subscriptions import GetTelemetrySubscriptionsRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
+from tests.support.batches import batch
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
-from tests.support.wire import Peer, Room, batch, fetch_request, open_room
+from tests.support.wire import Peer, Room, fetch_request, open_room
 
 ROUNDS = {"topics": 100, "many topics at once": 50, "groups": 300, "clients": 1_000, "producers": 1_000}
 AT_ONCE = 20

@@ -21,7 +21,8 @@ from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.records.builder import assemble
 from ottla.records.compression import Codec
 from ottla.testing.clock import ManualClock
-from tests.support.wire import Room, batch, batches_of, on_broker, produce_request, sign
+from tests.support.batches import batch
+from tests.support.wire import Room, batches_of, on_broker, produce_request, sign
 
 CORRUPT_MESSAGE = 2
 MESSAGE_TOO_LARGE = 10

@@ -12,8 +12,9 @@ import pytest
 
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.produce import ProduceResponse
+from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
-from tests.support.wire import Room, batch, on_broker, open_room, produce_request, room_at
+from tests.support.wire import Room, on_broker, open_room, produce_request, room_at
 
 OUT_OF_ORDER_SEQUENCE = 45
 SMALL_SEGMENTS = {"log.segment.bytes": str(1 << 20)}

@@ -6,9 +6,9 @@ import asyncio
 import time
 from pathlib import Path
 
-from benchmarks.processes import find_free_port
 from ottla.config.broker_config import BrokerConfig
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
+from tests.support.ports import find_free_port
 from tests.support.process import KILL, SECONDS, command, refused, started
 from tests.support.wire import open_room, room_at
 

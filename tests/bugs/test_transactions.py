@@ -12,7 +12,8 @@ from ottla.errors import InvalidTxnState
 from ottla.model import LATEST_TIMESTAMP, AppendOrigin, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
-from tests.support.wire import Room, batch, batches_of, on_broker, produce_request
+from tests.support.batches import batch
+from tests.support.wire import Room, batches_of, on_broker, produce_request
 
 READ_COMMITTED: Final = 1
 COORDINATOR_EPOCH: Final = 3

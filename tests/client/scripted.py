@@ -59,8 +59,8 @@ from ottla.protocol.messages.produce import (
     TopicProduceResponse,
 )
 from ottla.records.batch import RecordBatch, split_batches, stamp
-from ottla.records.builder import BatchBuilder
 from tests.client.scripted_loop import ScriptedLoop, Wire
+from tests.support.batches import writable_batch
 
 TOPIC: Final = "t"
 TOPIC_ID: Final = bytes(15) + b"\x01"
@@ -377,10 +377,7 @@ class ScriptedCluster:
 
     def fill(self, partition: int, *values: bytes) -> None:
         """Write one batch to a partition."""
-        builder = BatchBuilder()
-        for value in values:
-            builder.append(1, None, value)
-        self.logs[partition].append(builder.build())
+        self.logs[partition].append(bytes(writable_batch(*values, timestamp_ms=1)))
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a test's coroutine to its end on a scripted loop."""

@@ -4,8 +4,8 @@ import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.cluster.services import free_ports
 from tests.interop.brokers import OttlaBroker
+from tests.support.ports import free_ports
 
 LEASE_SECONDS = 3
 
@@ -16,26 +16,16 @@ class Node(OttlaBroker):
     def __init__(self, folder, port, *settings):
         super().__init__(folder, *settings)
         self.address = f"127.0.0.1:{port}"
-        self.earlier_output = ""
-
-    @property
-    def is_running(self):
-        return self._process is not None
-
-    def start(self):
-        if self._log.exists():
-            self.earlier_output += self.printed
-        super().start()
 
     def kill(self):
         super().kill()
         shutil.rmtree(self.data, ignore_errors=True)
 
     def pause(self):
-        self._process.send_signal(signal.SIGSTOP)
+        self.server.process.send_signal(signal.SIGSTOP)
 
     def resume(self):
-        self._process.send_signal(signal.SIGCONT)
+        self.server.process.send_signal(signal.SIGCONT)
 
 
 class Cluster:
@@ -67,7 +57,7 @@ class Cluster:
 
     @property
     def printed(self):
-        return "".join(f"--- {node.address}\n{node.earlier_output}{node.printed}" for node in self.nodes)
+        return "".join(f"--- {node.address}\n{node.log.read_text()}" for node in self.nodes if node.server)
 
     def start(self):
         """Start all stopped brokers at the same time."""

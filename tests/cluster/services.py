@@ -7,41 +7,21 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
-import time
-from contextlib import contextmanager, suppress
-from itertools import cycle
+from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
 from uuid import uuid4
 
+from tests.support.polling import wait_until
+from tests.support.ports import free_ports
+from tests.support.process import ServerProcess
+
 WEED = Path(__file__).parents[2] / ".cache/seaweedfs/bin/weed"
 BUCKET, REGION, ACCESS_KEY, SECRET_KEY = "ottla", "us-east-1", "test-access-key", "test-secret-key"
-
-
-def _candidate_ports():
-    """A server binds its ports seconds after they are probed, so workers must not share or repeat candidates."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    ports = range(12000 + worker, 32000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-    return cycle(random.Random().sample(ports, len(ports)))
-
-
-_CANDIDATE_PORTS = _candidate_ports()
-
-
-def free_ports(count):
-    """Return unused ports below the ephemeral range, so that no client takes one while its server restarts."""
-    ports = set()
-    while len(ports) < count:
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", next(_CANDIDATE_PORTS)))
-            ports.add(probe.getsockname()[1])
-    return list(ports)
 
 
 class Service:
@@ -80,14 +60,9 @@ class Service:
         return done
 
     def _launch(self, command, is_ready):
-        log = self.directory / "log"
-        with log.open("ab") as output:
-            self.process = subprocess.Popen(command, user=self.user, cwd=self.directory, stdout=output, stderr=output)
-        deadline = time.monotonic() + 90
-        while not is_ready():
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"{command[0]} did not start:\n{log.read_text()[-2000:]}")
-            time.sleep(0.2)
+        server = ServerProcess(command, self.directory / "log", user=self.user, cwd=self.directory)
+        self.process = server.process
+        server.wait_until(is_ready)
 
 
 class Postgres(Service):
@@ -131,8 +106,7 @@ class Postgres(Service):
         """Make commits wait for the standby, which must be running."""
         self.sql("alter system set synchronous_standby_names = '*'")
         self.sql("select pg_reload_conf()")
-        while self.sql("select sync_state from pg_stat_replication") != "sync":
-            time.sleep(0.05)
+        wait_until(lambda: self.sql("select sync_state from pg_stat_replication") == "sync", "a synchronous standby")
 
     def promote(self):
         assert self.sql("select pg_promote()") == "t"

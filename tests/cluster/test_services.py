@@ -10,7 +10,8 @@ from ottla.cluster.database import Database
 from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject
 from ottla.cluster.services import MARKER_KEY, open_services
 from ottla.cluster.store import ObjectStore
-from tests.cluster.services import SECRET_KEY, free_ports
+from tests.cluster.services import SECRET_KEY
+from tests.support.ports import free_ports
 
 
 def refusal(database_url, store_url, **options):

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ottla.records.builder import BatchBuilder, assemble
+from ottla.records.builder import assemble
+from tests.support import batches
 
 CLUSTER_ID: Final = "IAAAAAAAQACAAAAAAAAAAQ"
 DIRECTORY_ID: Final = bytes.fromhex("10000000000040008000000000000001")
@@ -125,10 +126,7 @@ def _partition_value(of: bytes, number: int) -> bytes:
 
 
 def _metadata_batch(base_offset: int, timestamp_ms: int, values: Sequence[bytes]) -> bytes:
-    builder = BatchBuilder(base_offset=base_offset, leader_epoch=1)
-    for value in values:
-        builder.append(timestamp_ms, None, value)
-    return builder.build()
+    return batches.batch(*values, timestamp_ms=timestamp_ms, base_offset=base_offset, leader_epoch=1)
 
 
 def _varint(value: int) -> bytes:

@@ -9,8 +9,8 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from ottla.records.builder import BatchBuilder
 from tests.codecrafters.files import MESSAGE_TIMESTAMP_MS, TopicFiles
+from tests.support import batches
 
 CORRELATION_ID: Final = 0x605A05CD
 MAX_INT: Final = 2**31 - 1
@@ -68,10 +68,7 @@ def produce(topics: Produced) -> bytes:
 
 def batch_of(*texts: str) -> bytes:
     """Return a batch as the challenge produces it: with the producer id 0, which nobody was given."""
-    builder = BatchBuilder(leader_epoch=0, producer_id=0, producer_epoch=0, base_sequence=0)
-    for text in texts:
-        builder.append(MESSAGE_TIMESTAMP_MS, None, text.encode())
-    return builder.build()
+    return batches.batch(*map(str.encode, texts), timestamp_ms=MESSAGE_TIMESTAMP_MS, leader_epoch=0, producer=(0, 0, 0))
 
 
 # -- answers, behind their size

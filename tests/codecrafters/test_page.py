@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from tests.codecrafters.files import lay_down
 from tests.support.pages import ROOT, is_like, left_to, steps
+from tests.support.ports import find_free_port
 
 FILE = "tests/codecrafters/test_page.py::"
 

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from tests.codecrafters.files import PROPERTIES, TopicFiles, message_batch, metadata_log, topic_id
 from tests.codecrafters.messages import (
     Produced,
@@ -34,6 +33,7 @@ from tests.codecrafters.messages import (
     without_session,
 )
 from tests.codecrafters.tester import Stage, stage
+from tests.support.ports import find_free_port
 
 Start = Callable[..., AbstractContextManager[Stage]]
 MANGO = TopicFiles("mango", bytes.fromhex("71a59a5189684f8b937e2d59b2dc350e"), [[]])

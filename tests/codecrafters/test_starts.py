@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from ottla.config.properties import decode_properties
-from ottla.records.builder import BatchBuilder
 from ottla.testing.cluster import broker_in_thread
 from tests.codecrafters.files import MESSAGE_TIMESTAMP_MS, TopicFiles, lay_down, topic_id
 from tests.codecrafters.messages import produce
 from tests.codecrafters.tester import STAGE_SECONDS, Client
+from tests.support import batches
 
 MANGO = TopicFiles("mango", topic_id(5), [[]])
 
@@ -31,9 +31,7 @@ def test_a_second_start_finds_everything_again(tmp_path: Path) -> None:
 
 
 def batch_of_nobody(text: str) -> bytes:
-    builder = BatchBuilder()
-    builder.append(MESSAGE_TIMESTAMP_MS, None, text.encode())
-    return builder.build()
+    return batches.batch(text.encode(), timestamp_ms=MESSAGE_TIMESTAMP_MS)
 
 
 @pytest.mark.parametrize("keeps_clean_shutdown", [True, False])

@@ -11,8 +11,8 @@ import pytest
 
 from ottla.client.sync import Admin
 from ottla.console.app import ACTIONS, VIEWS
-from tests.support.process import command, refused
-from tests.support.web import FREE, OTTLA, csrf_token, request, serve_with_http, standalone_console
+from tests.support.process import OTTLA, command, refused
+from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
 
 
 @pytest.fixture(scope="module")

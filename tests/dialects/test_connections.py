@@ -14,7 +14,8 @@ from ottla.protocol.messages.fetch import FetchResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.testing.clock import ManualClock
-from tests.support.wire import Peer, Room, batch, fetch_request, frame, on_broker, produce_request
+from tests.support.batches import batch
+from tests.support.wire import Peer, Room, fetch_request, frame, on_broker, produce_request
 
 MIB = 1 << 20
 FIRST_ID = 2

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.testing.clock import ManualClock
-from tests.security.support import eventually
+from tests.support.polling import until
 from tests.support.wire import Peer, Room, on_broker
 
 MIB = 1 << 20
@@ -28,12 +28,12 @@ async def test_stalled_requests_are_evicted_at_the_ceiling(room, listener, caplo
     peers = [await Peer.connect(f"127.0.0.1:{room.running.server.listeners[listener].port}") for _ in range(40)]
     for peer in peers:
         peer.write((MIB + 1).to_bytes(4, "big") + bytes(MIB))
-    await eventually(lambda: caplog.text.count("incomplete request") >= 16)
+    await until(lambda: caplog.text.count("incomplete request") >= 16)
     assert await room.append("t", bytes(MIB)) == 0
     assert memory(room).used_bytes <= 24 * MIB
     for peer in peers:
         await peer.close()
-    await eventually(lambda: memory(room).used_bytes == 0)
+    await until(lambda: memory(room).used_bytes == 0)
 
 
 @on_broker(SETTINGS)
@@ -49,9 +49,9 @@ async def test_a_stalled_large_request_loses_its_place(room):
     await room.create("t")
     stalled = await room.connect()
     stalled.write((3 * MIB + 1).to_bytes(4, "big") + bytes(3 * MIB))
-    await eventually(lambda: memory(room).used_bytes > 3 * MIB)
+    await until(lambda: memory(room).used_bytes > 3 * MIB)
     waiting = asyncio.create_task(room.append("t", bytes(5 * MIB), timestamps=[room.wall_ms()]))
-    await eventually(lambda: memory(room).used_bytes > 5 * MIB + 5)
+    await until(lambda: memory(room).used_bytes > 5 * MIB + 5)
     room.running.advance(11)
     assert await stalled.is_ended()
     assert await waiting == 0

@@ -16,9 +16,9 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Pending, ReadLimit, ReadResult, RecordLog, Ticket
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
-from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
 from tests.storage.harness import ManualOffload, start_manager
+from tests.support.batches import writable_batch
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
 ENOUGH_BYTES = 1 << 20
@@ -32,7 +32,7 @@ class Engine(NamedTuple):
     is_durable_at_once: bool
 
     def append(self, *values: bytes, partition: TopicPartition = TP) -> Ticket:
-        return self.log.begin_append(partition, batch_of(*values), leader_epoch=0)
+        return self.log.begin_append(partition, writable_batch(*values), leader_epoch=0)
 
     def delete_records(self, before_offset: int) -> int:
         try:
@@ -49,13 +49,6 @@ class Engine(NamedTuple):
     def read_batches(self, offset: int, up_to_offset: int | None = None, *, max_bytes: int) -> ReadResult:
         end = self.log.offsets(TP).log_end_offset if up_to_offset is None else up_to_offset
         return self.log.read(TP, offset, ReadLimit(max_bytes, end, at_least_one_batch=False))
-
-
-def batch_of(*values: bytes) -> bytearray:
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(1_750_000_000_000, None, value)
-    return bytearray(builder.build())
 
 
 def bytes_of(result: ReadResult) -> bytes:
@@ -104,7 +97,7 @@ def test_offsets_rise_in_the_order_of_the_calls(engine: Engine) -> None:
 
 def test_what_was_appended_is_the_callers_again(engine: Engine) -> None:
     """Receive buffers are reused as soon as `begin_append` has returned."""
-    buffer = batch_of(b"one", b"two")
+    buffer = writable_batch(b"one", b"two")
     engine.log.begin_append(TP, memoryview(buffer), leader_epoch=0)
     buffer[:] = bytes(len(buffer))
     engine.run()

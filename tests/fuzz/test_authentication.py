@@ -25,7 +25,8 @@ from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.fuzz.mutation import fuzz, mutated
 from tests.security.support import PASSWORD, SASL, TLS, TLS_CLIENT, TRUST, login, principal
-from tests.support.wire import Peer, batch, frame, produce_request, sized
+from tests.support.batches import batch
+from tests.support.wire import Peer, frame, produce_request, sized
 
 MESSAGES = [
     b"alice\0alice\0wrong",

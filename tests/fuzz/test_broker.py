@@ -24,7 +24,8 @@ from ottla.protocol.messages.produce import ProduceResponse
 from ottla.testing.cluster import RunningBroker, broker_in_thread
 from tests.fuzz.corpus import batches, request_frames
 from tests.fuzz.mutation import fuzz, mutated
-from tests.support.wire import batch, fetch_request, frame, produce_request, read_answer
+from tests.support.batches import batch
+from tests.support.wire import fetch_request, frame, produce_request, read_answer
 
 TOPIC = "fuzzed"
 KEPT = "kept-by-another"

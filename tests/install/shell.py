@@ -1,11 +1,12 @@
 """Run installed programs in a user's environment, without this checkout on Python's path."""
 
 import os
-import signal
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+
+from tests.support import process
 
 SECONDS = 900
 
@@ -33,13 +34,7 @@ def environment(*first: Path) -> dict[str, str]:
 @contextmanager
 def serving(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[str]:
     """Run a broker until the end of the block, then stop it as systemd and container daemons do. Yields its address."""
-    with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
-        try:
-            assert process.stdout is not None
-            line = process.stdout.readline()
-            assert line.startswith("ottla ready on "), process.stderr.read() if process.stderr else ""
-            yield line.removeprefix("ottla ready on ").strip()
-            process.send_signal(signal.SIGTERM)
-            assert process.wait(20) == 0
-        finally:
-            process.kill()
+    with process.serving(words, env=environment) as broker:
+        yield broker.address
+        broker.process.terminate()
+        assert broker.process.wait(20) == 0

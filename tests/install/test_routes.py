@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from benchmarks.processes import find_free_port
 from tests.install.shell import environment, serving, shell
 from tests.support.pages import ROOT
+from tests.support.ports import find_free_port
 from tests.support.web import request
 
 PYTHON = sys.executable

@@ -6,15 +6,13 @@ The same suite runs against both. Against Kafka (`OTTLA_INTEROP_BROKER=kafka`) i
 from __future__ import annotations
 
 import os
-import signal
-import socket
-import subprocess
 import sys
-import time
+from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.processes import find_free_port
+from tests.support.ports import find_free_port, is_open
+from tests.support.process import READY, ServerProcess, command
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 KAFKA_HOME: Final = Path(os.environ.get("KAFKA_HOME", ROOT / ".cache/kafka-4.4.0"))
@@ -23,10 +21,7 @@ OTTLA: Final = Path(os.environ.get("OTTLA", Path(sys.executable).with_name("ottl
 QUICK_JVM: Final = {"KAFKA_JVM_PERFORMANCE_OPTS": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xshare:auto"}
 """Short-lived JVMs spend most of their CPU time in the optimizing compiler."""
 
-READY: Final = "ottla ready on "
-START_TIMEOUT_S: Final = 90.0
 STOP_TIMEOUT_S: Final = 30.0
-POLL_S: Final = 0.02
 
 
 class Broker(Protocol):
@@ -50,77 +45,48 @@ class Broker(Protocol):
         """End it as a crash would (SIGKILL); `start` brings it back on the same data."""
 
 
-def is_open(host: str, port: int) -> bool:
-    """Return whether somebody listens there."""
-    with socket.socket() as probe:
-        return probe.connect_ex((host, port)) == 0
-
-
-class BrokerProcess:
-    """What both brokers share: start, wait until ready, stop, show the log when something is wrong."""
+class BrokerProcess(ABC):
+    """A broker of any kind that can be restarted on its data."""
 
     address: str
 
     def __init__(self, folder: Path) -> None:
         self.data = folder / "data"
-        self._log = folder / "broker.log"
-        self._process: subprocess.Popen[bytes] | None = None
+        self.log = folder / "broker.log"
+        self.server: ServerProcess | None = None
+        self.is_running = False
+        """Whether the test has started it and not stopped it."""
         folder.mkdir(parents=True, exist_ok=True)
 
     @property
     def printed(self) -> str:
-        """What it has said since its last start."""
-        return self._log.read_text(errors="replace")
+        """Its output since the last start."""
+        return self.server.printed if self.server else ""
 
-    def command(self) -> list[str]:
-        raise AssertionError("every broker says how it is started")
+    @abstractmethod
+    def command(self) -> list[str]: ...
 
-    def is_ready(self, printed: str) -> bool:
-        raise AssertionError("every broker says when it is ready")
+    @abstractmethod
+    def is_ready(self, printed: str) -> bool: ...
 
     def start(self) -> None:
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(
-                self.command(),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=os.environ | QUICK_JVM,
-                start_new_session=True,
-            )
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while not self.is_ready(self.printed):
-            code = _wait(self._process, POLL_S)
-            assert code is None, f"the broker ended with {code} before it was ready:\n{self.printed}"
-            assert time.monotonic() < deadline, f"not ready in {START_TIMEOUT_S} s:\n{self.printed}"
+        self.server = ServerProcess(self.command(), self.log, env=os.environ | QUICK_JVM)
+        self.is_running = True
+        self.server.wait_until(lambda: self.is_ready(self.printed))
 
     def stop(self) -> None:
-        process, self._process = self._process, None
-        if process is None or process.poll() is not None:
-            return
-        os.killpg(process.pid, signal.SIGTERM)
-        if _wait(process, STOP_TIMEOUT_S) is None:
-            os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
-            raise AssertionError(f"still running {STOP_TIMEOUT_S} s after SIGTERM:\n{self.printed}")
+        if self.is_running:
+            self.is_running = False
+            self.server.stop(seconds=STOP_TIMEOUT_S)
 
     def restart(self) -> None:
         self.stop()
         self.start()
 
     def kill(self) -> None:
-        process, self._process = self._process, None
-        assert process is not None, "only a broker that runs can be killed"
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-
-
-def _wait(process: subprocess.Popen[bytes], timeout_s: float) -> int | None:
-    """Return the exit code, None when the process is still running after the time."""
-    try:
-        return process.wait(timeout_s)
-    except subprocess.TimeoutExpired:
-        return None
+        assert self.is_running, "only a running broker can be killed"
+        self.is_running = False
+        self.server.kill()
 
 
 class OttlaBroker(BrokerProcess):
@@ -132,8 +98,7 @@ class OttlaBroker(BrokerProcess):
         self.address = "127.0.0.1:0"
 
     def command(self) -> list[str]:
-        flags = [text for setting in self._settings for text in ("-o", setting)]
-        return [str(OTTLA), "serve", "--data", str(self.data), "--listen", self.address, *flags]
+        return command(self.data, *self._settings, listen=self.address, program=[OTTLA])
 
     def is_ready(self, printed: str) -> bool:
         for line in printed.splitlines(keepends=True):

@@ -19,9 +19,9 @@ from typing import Final
 import pytest
 from kafka import KafkaConsumer
 
-from benchmarks.processes import find_free_port
-from tests.interop.brokers import ROOT, BrokerProcess, OttlaBroker, is_open
+from tests.interop.brokers import ROOT, BrokerProcess, OttlaBroker
 from tests.interop.clients.client import run
+from tests.support.ports import find_free_port, is_open
 
 PROZESS: Final = Path(os.environ.get("PROZESS", ROOT / ".cache/interop/prozess"))
 JAFKA: Final = Path(os.environ.get("JAFKA", ROOT / ".cache/interop/jafka"))

@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
 from tests.client.producer import test_transactions
-from tests.interop.brokers import KAFKA_HOME, OTTLA, BrokerProcess, is_open
+from tests.interop.brokers import KAFKA_HOME, OTTLA, BrokerProcess
+from tests.support.ports import find_free_port, is_open
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -87,7 +87,7 @@ def nodes(tmp_path_factory):
         yield nodes
     finally:
         for node in nodes.values():
-            if node._process is not None:
+            if node.is_running:
                 node.kill()
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
@@ -18,9 +17,10 @@ from typing import Final
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from tests.interop.brokers import ROOT, Broker
-from tests.interop.clients.jvm import JavaProcess
+from tests.interop.clients.jvm import java
+from tests.support.ports import find_free_port
+from tests.support.process import ServerProcess
 
 LIBRARIES: Final = Path(os.environ.get("CONNECT", ROOT / ".cache/interop/connect")) / "lib/*"
 WORKER: Final = "org.apache.kafka.connect.cli.ConnectDistributed"
@@ -31,7 +31,6 @@ SETTINGS: Final = (
     "offsets.topic.num.partitions=4",
 )
 WAIT_SECONDS: Final = 60.0
-POLL_SECONDS: Final = 0.1
 
 
 class Worker:
@@ -64,7 +63,7 @@ class Worker:
         properties = folder / f"worker-{number}.properties"
         properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         log = folder / f"worker-{number}.log"
-        self.process = JavaProcess(log, [str(LIBRARIES)], WORKER, str(properties))
+        self.process = ServerProcess(java([str(LIBRARIES)], WORKER, str(properties)), log)
 
     def put_connector(self, name: str, kind: str, settings: Mapping[str, str]) -> None:
         """Create a connector, as soon as the worker takes it."""
@@ -75,14 +74,7 @@ class Worker:
             headers={"Content-Type": "application/json"},
             method="PUT",
         )
-        self.wait_until(lambda: is_taken(request), f"connector {name} is taken")
-
-    def wait_until(self, is_so: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not is_so():
-            self.process.check_runs()
-            assert time.monotonic() < deadline, f"not so after {WAIT_SECONDS} s: {what}:\n{self.process.printed}"
-            time.sleep(POLL_SECONDS)
+        self.process.wait_until(lambda: is_taken(request), f"connector {name} is taken")
 
 
 def is_taken(request: urllib.request.Request) -> bool:
@@ -133,7 +125,7 @@ def test_a_file_is_copied_whole(broker: Broker, start_worker: Callable[[], Worke
     first = start_worker()
     first.put_connector("source", "FileStreamSourceConnector", {"file": str(source), "topic": "lines"})
     first.put_connector("sink", "FileStreamSinkConnector", {"file": str(sink), "topics": "lines"})
-    first.wait_until(lambda: len(lines_of(sink)) >= 100, "the first lines are copied")
+    first.process.wait_until(lambda: len(lines_of(sink)) >= 100, "the first lines are copied")
     assert lines_of(sink) == list(range(100))
 
     write_lines(source, 100, start=100)
@@ -141,9 +133,9 @@ def test_a_file_is_copied_whole(broker: Broker, start_worker: Callable[[], Worke
     broker.restart()
     write_lines(source, 100, start=200)
     second = start_worker()
-    second.wait_until(lambda: set(lines_of(sink)) == set(range(300)), "another worker goes on")
+    second.process.wait_until(lambda: set(lines_of(sink)) == set(range(300)), "another worker goes on")
 
     broker.kill()
     broker.start()
     write_lines(source, 100, start=300)
-    second.wait_until(lambda: set(lines_of(sink)) == set(range(400)), "the broker that was killed goes on")
+    second.process.wait_until(lambda: set(lines_of(sink)) == set(range(400)), "the broker that was killed goes on")

@@ -20,7 +20,9 @@ from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import KafkaError
 from tests.interop.brokers import Broker
-from tests.interop.clients.jvm import OUR_CLASS_PATH, JavaProcess
+from tests.interop.clients.jvm import OUR_CLASS_PATH, java
+from tests.support.polling import wait_until
+from tests.support.process import ServerProcess
 
 APPLICATION: Final = "word-count"
 PARTITIONS: Final = 2
@@ -55,14 +57,14 @@ def broker(start_broker: Callable[..., Broker]) -> Broker:
 
 
 @pytest.fixture
-def start_streams(broker: Broker, tmp_path: Path) -> Iterator[Callable[..., JavaProcess]]:
+def start_streams(broker: Broker, tmp_path: Path) -> Iterator[Callable[..., ServerProcess]]:
     """Start the program, each time with an empty folder, so that its store must come back from the changelog."""
-    started: list[JavaProcess] = []
+    started: list[ServerProcess] = []
 
-    def start(*settings: str) -> JavaProcess:
+    def start(*settings: str) -> ServerProcess:
         number = len(started)
         words = (broker.address, "lines", "counts", APPLICATION, str(tmp_path / f"state-{number}"))
-        started.append(JavaProcess(tmp_path / f"log-{number}", OUR_CLASS_PATH, "WordCount", *words, *settings))
+        started.append(ServerProcess(java(OUR_CLASS_PATH, "WordCount", *words, *settings), tmp_path / f"log-{number}"))
         return started[-1]
 
     yield start
@@ -88,11 +90,11 @@ class Counts:
     def close(self) -> None:
         self._consumer.close()
 
-    def wait_for(self, wanted: Counter[str], process: JavaProcess) -> None:
+    def wait_for(self, wanted: Counter[str], process: ServerProcess) -> None:
         """Wait until each word was counted so often, or more often."""
         deadline = time.monotonic() + WAIT_SECONDS
         while lacking := wanted - self.newest:
-            process.check_runs()
+            process.check_running()
             assert time.monotonic() < deadline, f"{len(lacking)} words lack, so {lacking.most_common(3)}"
             for record in self._consumer.consume(100, POLL_SECONDS):
                 key, value = record.key(), record.value()
@@ -110,13 +112,6 @@ def produce(broker: Broker, count: int, start: int) -> Counter[str]:
         sent.update(words)
     assert producer.flush(WAIT_SECONDS) == 0
     return sent
-
-
-def wait_until(is_so: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not is_so():
-        assert time.monotonic() < deadline, f"not so after {WAIT_SECONDS} s: {what}"
-        time.sleep(POLL_SECONDS)
 
 
 def policy_of(broker: Broker, topic: str) -> str | None:
@@ -138,7 +133,9 @@ def trimmed(broker: Broker, topic: str) -> int:
     return sum(low for low, _ in bounds)
 
 
-def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[..., JavaProcess], counts: Counts) -> None:
+def test_a_word_count_loses_nothing(
+    broker: Broker, start_streams: Callable[..., ServerProcess], counts: Counts
+) -> None:
     first = start_streams()
     sent = produce(broker, 100, start=0)
     counts.wait_for(sent, first)
@@ -159,7 +156,7 @@ def test_a_word_count_loses_nothing(broker: Broker, start_streams: Callable[...,
     assert policy_of(broker, f"{APPLICATION}-counts-changelog") == "compact"
     assert policy_of(broker, f"{APPLICATION}-words-repartition") == "delete"
     wait_until(lambda: trimmed(broker, f"{APPLICATION}-words-repartition") > 0, "what is counted is removed")
-    second.check_runs()
+    second.check_running()
 
 
 def test_the_streams_protocol_counts_exactly_once_through_failovers(broker, start_streams, counts):

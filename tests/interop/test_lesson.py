@@ -7,11 +7,11 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from benchmarks.processes import find_free_port
 from ottla.client.lite import LiteClient
 from ottla.commitlog import CommitLog
 from tests.interop.brokers import ROOT, OttlaBroker
 from tests.interop.clients.client import run
+from tests.support.ports import find_free_port
 
 LESSON: Final = os.environ.get("LESSON", str(ROOT / ".cache/interop/lesson"))
 

@@ -27,6 +27,7 @@ from ottla.errors import (
 )
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
 from tests.interop.brokers import Broker
+from tests.support.polling import until
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -177,11 +178,13 @@ def test_a_commit_keeps_the_leader_epoch_and_is_checked_against_the_log(broker: 
     asyncio.run(work())
 
 
-async def until(ask: Callable[[], Awaitable[object]], expected: object) -> None:
+async def expect_propagated(ask: Callable[[], Awaitable[object]], expected: object) -> None:
     """Ask until the broker knows what the controller has done, which on Kafka is a moment later."""
-    async with asyncio.timeout(10):
-        while await ask() != expected:
-            await asyncio.sleep(0.05)
+
+    async def matches():
+        return await ask() == expected
+
+    await until(matches, expected)
 
 
 def test_administration_of_replicas_users_and_the_quorum(broker: Broker, topic: str) -> None:
@@ -201,11 +204,11 @@ def test_administration_of_replicas_users_and_the_quorum(broker: Broker, topic: 
             assert isinstance((await admin.replicas.elect_leaders([partition]))[partition], ElectionNotNeeded)
             assert await admin.replicas.reassignments([partition]) == {}
             assert await admin.users.alter_quotas({entity: {"producer_byte_rate": 1e9}}) == {entity: None}
-            await until(lambda: admin.users.quotas(entity), {entity: {"producer_byte_rate": 1e9}})
+            await expect_propagated(lambda: admin.users.quotas(entity), {entity: {"producer_byte_rate": 1e9}})
             assert await admin.users.alter_quotas({entity: {"producer_byte_rate": None}}) == {entity: None}
             await admin.users.set_scram_password(topic, "secret", ScramMechanism.SHA_256)
             credentials = {topic: [(ScramMechanism.SHA_256, 8192)]}
-            await until(lambda: admin.users.scram_credentials([topic]), credentials)
+            await expect_propagated(lambda: admin.users.scram_credentials([topic]), credentials)
             await admin.users.remove_scram_password(topic, ScramMechanism.SHA_256)
             quorum = await admin.quorum.describe()
             assert quorum.leader_id == quorum.voters[0].replica_id

@@ -2,35 +2,24 @@
 
 import json
 import re
-import subprocess
 import time
-from contextlib import ExitStack, suppress
 from dataclasses import replace
-from urllib.error import URLError
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from ottla.client import ClientProperties, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.errors import KafkaStorageError
 from ottla.security.development import create_setup
-from tests.interop.brokers import OTTLA, READY, ROOT
+from tests.interop.brokers import OTTLA, ROOT
+from tests.support.polling import wait_until
+from tests.support.ports import find_free_port
+from tests.support.process import launched, serving
 
 CONTRIB = ROOT / "contrib/monitoring"
 OPENER = build_opener(ProxyHandler({}))
-
-
-def eventually(read):
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with suppress(URLError, ConnectionError):
-            if result := read():
-                return result
-        time.sleep(0.2)  # Prometheus has its own clock
-    return None
 
 
 def generate_traffic(address, properties, data):
@@ -71,31 +60,27 @@ def prometheus(tmp_path):
         with OPENER.open(f"http://{web}/api/v1/{path}?{urlencode(parameters)}", timeout=30) as response:
             return json.load(response)["data"]
 
-    with ExitStack() as stack:
-
-        def start(*command):
-            process = stack.enter_context(subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True))
-            stack.callback(process.terminate)
-            return process
-
-        broker = start(OTTLA, "serve", "security/server.properties", "--data", "data", "--http", target)
-        generate_traffic(broker.stdout.readline().removeprefix(READY).strip(), setup.librdkafka, tmp_path / "data")
-        start("prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={web}")
-        yield get
+    serve = [OTTLA, "serve", "security/server.properties", "--data", "data", "--http", target]
+    scrape = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={web}"]
+    with serving(serve, cwd=tmp_path) as broker:
+        generate_traffic(broker.address, setup.librdkafka, tmp_path / "data")
+        with launched(scrape, cwd=tmp_path) as server:
+            server.wait_until(lambda: get("rules"), ignoring=OSError)
+            yield get
 
 
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
-    (group,) = eventually(lambda: prometheus("rules")["groups"])
+    (group,) = wait_until(lambda: prometheus("rules")["groups"])
     without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in group["rules"]]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
     charted = [target["expr"] for panel in panels for target in panel["targets"]]
     for template in without_thresholds + charted:
         query = template.replace("$instance", ".+").replace("$__rate_interval", "1m")
-        assert eventually(lambda query=query: prometheus("query", query=query)["result"]), query
+        wait_until(lambda query=query: prometheus("query", query=query)["result"], query)
 
     def active():
         return {alert["labels"]["alertname"]: alert["annotations"] for alert in prometheus("alerts")["alerts"]}
 
-    assert eventually(lambda: {"OttlaConsumerBehind", "OttlaPartitionsOffline"} <= active().keys())
+    wait_until(lambda: {"OttlaConsumerBehind", "OttlaPartitionsOffline"} <= active().keys())
     assert active()["OttlaConsumerBehind"]["summary"].startswith("late is 1h")
     assert not {"OttlaNotReady", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()

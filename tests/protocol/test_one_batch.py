@@ -22,16 +22,13 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from tests.protocol.kafka_data import golden_cases
 from tests.protocol.receiving import received
+from tests.support.batches import writable_batch
 
 VERSIONS = range(MIN_VERSION, MAX_VERSION + 1)
 
 
 def batch(*, value: bytes = b"v", codec: Codec = Codec.NONE, is_transactional: bool = False) -> bytes:
-    builder = BatchBuilder(
-        codec=codec, producer_id=1, producer_epoch=0, base_sequence=0, is_transactional=is_transactional
-    )
-    builder.append(1_750_000_000_000, b"k", value)
-    return bytes(builder.build())
+    return bytes(writable_batch(value, key=b"k", codec=codec, producer=(1, 0, 0), is_transactional=is_transactional))
 
 
 def usual(*, records: bytes | None = None, topic: str = "orders", partition: int = 3, acks: int = -1) -> ProduceRequest:

@@ -19,9 +19,9 @@ from ottla.records.batch import (
     split_batches,
     stamp,
 )
-from ottla.records.builder import BatchBuilder
 from ottla.records.legacy import split_any
 from tests.records.golden import Case, cases, hex_or_none
+from tests.support.batches import writable_batch
 
 HEADER_FIELDS = {
     "magic": "magic",
@@ -56,10 +56,7 @@ V2_BATCHES = [
 
 
 def batch_of(count: int) -> bytes:
-    builder = BatchBuilder()
-    for number in range(count):
-        builder.append(1_000 + number, b"key", b"value")
-    return builder.build()
+    return bytes(writable_batch(*[b"value"] * count, key=b"key", timestamps=range(1_000, 1_000 + count)))
 
 
 def test_headers_read_as_kafka_reads_them() -> None:

@@ -15,6 +15,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder, assemble
 from ottla.records.control import ControlType, EndTransactionMarker, control_key, end_transaction_batch
 from ottla.records.reading import Decoded, decode
+from tests.support.batches import writable_batch
 
 VECTORS = Path(__file__).parents[1] / "golden" / "decoder" / "vectors.jsonl.gz"
 
@@ -50,10 +51,8 @@ def described(found: Decoded) -> dict[str, Any]:
 
 
 def batch(base_offset: int, count: int, **builder_settings: Any) -> bytes:
-    builder = BatchBuilder(base_offset=base_offset, **builder_settings)
-    for number in range(count):
-        builder.append(1000, b"k", b"%d" % (base_offset + number))
-    return builder.build()
+    values = [b"%d" % (base_offset + number) for number in range(count)]
+    return bytes(writable_batch(*values, key=b"k", timestamp_ms=1000, base_offset=base_offset, **builder_settings))
 
 
 def batch_of(payload: bytes, count: int, *, attributes: int = 0) -> bytes:

@@ -29,11 +29,11 @@ from ottla.records.batch import (
     RecordBatch,
     stamp,
 )
-from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.crc32c import crc32c
 from ottla.records.validation import ProduceRules, ValidatedBatch, has_transactional_batch, validate_produced
 from tests.records.golden import Case, cases, hex_or_none, rules_of
+from tests.support.batches import writable_batch
 
 NOW_MS = 1_750_000_000_000
 
@@ -172,10 +172,9 @@ def header_facts(batch: RecordBatch) -> list[int]:
 
 
 def produced(codec: Codec = Codec.NONE, value: bytes = b"value", count: int = 3) -> memoryview:
-    builder = BatchBuilder(codec=codec)
-    for number in range(count):
-        builder.append(NOW_MS + number, b"key", value)
-    return memoryview(bytearray(builder.build()))
+    return memoryview(
+        writable_batch(*[value] * count, key=b"key", timestamps=range(NOW_MS, NOW_MS + count), codec=codec)
+    )
 
 
 def test_a_clean_batch_keeps_its_memory() -> None:

@@ -77,9 +77,3 @@ async def plain_login(peer, username="alice", password=PASSWORD, authorization_i
     assert (await peer.ask(SaslHandshakeRequest(mechanism="PLAIN"), 1)).error_code == 0
     message = f"{authorization_id}\0{username}\0{password}".encode()
     return await peer.ask(SaslAuthenticateRequest(auth_bytes=message), 2)
-
-
-async def eventually(condition):
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.002)

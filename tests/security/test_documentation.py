@@ -5,8 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benchmarks.processes import find_free_port
 from tests.support.pages import ROOT, left_to
+from tests.support.ports import find_free_port
 
 
 def test_the_examples_work(tmp_path):

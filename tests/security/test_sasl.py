@@ -19,18 +19,10 @@ from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.security.sasl import scram
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
-from tests.security.support import (
-    PASSWORD,
-    SASL,
-    asynchronous,
-    connected,
-    create_token,
-    eventually,
-    login,
-    plain_login,
-    principal,
-)
-from tests.support.wire import batch, frame, on_broker, produce_request
+from tests.security.support import PASSWORD, SASL, asynchronous, connected, create_token, login, plain_login, principal
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import frame, on_broker, produce_request
 
 METADATA = MetadataRequest(topics=[])
 REAUTH = SASL | {"connections.max.reauth.ms": "60000"}
@@ -100,7 +92,7 @@ async def test_a_produce_pipelined_behind_an_incomplete_or_failed_login_is_not_a
 @on_broker(SASL | {"connection.failed.authentication.delay.ms": "500"}, clock=ManualClock)
 async def test_failures_are_delayed_without_delaying_others(room):
     attempts = [asyncio.create_task(plain_login(await room.connect(), name, "x")) for name in ["alice", "nobody"] * 100]
-    await eventually(lambda: failures(room) == 200)
+    await until(lambda: failures(room) == 200)
     room.running.advance(0.49)
     assert await principal(room, login()) == "alice"
     assert not any(attempt.done() for attempt in attempts)

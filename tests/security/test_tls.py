@@ -34,12 +34,13 @@ from tests.security.support import (
     asynchronous,
     connected,
     create_token,
-    eventually,
     key_store,
     login,
     principal,
 )
-from tests.support.wire import Peer, Room, batch, batches_of, fetch_request, frame, on_broker, produce_request
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import Peer, Room, batches_of, fetch_request, frame, on_broker, produce_request
 
 ALICE = issue_certificate(CA, "alice")
 KEY = serialization.load_pem_private_key(BROKER.key.encode(), None)
@@ -188,7 +189,7 @@ async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_i
         for number in map(str, range(reloads)):
             replace(issue_certificate(CA, number, LOCAL_HOSTS).pem)
             assert await presented_name(running) == number
-        await eventually(lambda: len(os.listdir("/dev/fd")) <= descriptors)
+        await until(lambda: len(os.listdir("/dev/fd")) <= descriptors)
         assert (await create_token(old)).principal_name == "ANONYMOUS"
 
 
@@ -224,7 +225,7 @@ async def test_slow_handshakes_block_neither_the_loop_nor_flushes(room, monkeypa
     release, context = threading.Event(), ServerTls.context
     monkeypatch.setattr(ServerTls, "context", lambda self: release.wait(30) and context(self))
     handshakes = asyncio.gather(*(presented_name(room) for _ in range(12)))
-    await eventually(lambda: room.running.server.listeners[0].connection_count == 14)
+    await until(lambda: room.running.server.listeners[0].connection_count == 14)
     await established.create("t")
     await established.append("t", b"x")
     release.set()

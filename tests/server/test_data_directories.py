@@ -17,11 +17,11 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
-from ottla.records.builder import BatchBuilder
 from ottla.server import Server, StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.cluster import broker_in_thread
 from tests.storage.harness import TOPIC_ID, TP, Kept, start_manager
+from tests.support.batches import writable_batch
 
 OTHER_ID = TopicId(b"\x07" * 16)
 COMPACTED = LogConfig(cleanup_policy=("compact",), internal_segment_bytes=100, min_cleanable_dirty_ratio=0.0)
@@ -67,9 +67,7 @@ def warnings(caplog):
 
 def append(manager, count):
     for _ in range(count):
-        builder = BatchBuilder()
-        builder.append(1_750_000_000_000, b"key", b"value")
-        manager.begin_append(TP, bytearray(builder.build()), 0)
+        manager.begin_append(TP, writable_batch(b"value", key=b"key"), 0)
 
 
 @pytest.fixture(scope="module")

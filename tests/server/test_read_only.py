@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import subprocess
 import sys
 import tarfile
 from collections.abc import AsyncIterator
@@ -44,9 +43,10 @@ from ottla.testing.cluster import running_broker
 from tests.storage.harness import GOLDEN
 from tests.storage.logdir.test_directories import ADOPTED, CASES, digest, expectation, log_directories, partitions_of
 from tests.support.abandoned import open_files
+from tests.support.batches import batch
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all
-from tests.support.process import READY, SECONDS, TERM, refused, started
-from tests.support.wire import Room, batch, batches_of, room_at
+from tests.support.process import refused, serving, started
+from tests.support.wire import Room, batches_of, room_at
 
 REFUSED = refuse_change().code
 
@@ -445,12 +445,9 @@ def test_the_command_takes_the_node_id_from_the_directory(tmp_path: Path) -> Non
 
     arguments = [sys.executable, "-m", "ottla.cli.main", "serve", "--listen", "127.0.0.1:0"]
     arguments += ["--read-only", str(tmp_path / "data")]
-    with subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
-        assert process.stdout is not None
-        address = process.stdout.readline().removeprefix(READY).strip()
-        assert asyncio.run(read(address)) == [(0, b"1")]
-        process.send_signal(TERM)
-        assert process.wait(SECONDS) == 0
+    with serving(arguments) as broker:
+        assert asyncio.run(read(broker.address)) == [(0, b"1")]
+        assert broker.stop() == 0
     assert state_of(tmp_path) == before
     code, said = refused([*arguments, "-o", "node.id=3"])
     assert (code, "belongs to node 7" in said) == (1, True)

@@ -14,8 +14,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadResult, Sync
-from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, TopicId, TopicPartition
-from ottla.records.builder import BatchBuilder
+from ottla.model import TopicId, TopicPartition
 from ottla.storage.flush.flusher import Flusher
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.files import FileSystem, LocalFile, LocalFileSystem
@@ -24,6 +23,7 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
+from tests.support.batches import writable_batch
 
 GOLDEN = Path(__file__).parent.parent / "golden"
 TP = TopicPartition("t", 0)
@@ -150,26 +150,9 @@ class Kept:
         self.offload.run_all()
 
 
-def make_batch(
-    count: int = 1,
-    *,
-    timestamp_ms: int = 1_750_000_000_000,
-    value: bytes = b"value",
-    producer_id: int = NO_PRODUCER_ID,
-    producer_epoch: int = NO_PRODUCER_EPOCH,
-    base_sequence: int = NO_SEQUENCE,
-    is_transactional: bool = False,
-) -> bytearray:
-    """Return a batch of `count` records, as a producer sends it."""
-    builder = BatchBuilder(
-        producer_id=producer_id,
-        producer_epoch=producer_epoch,
-        base_sequence=base_sequence,
-        is_transactional=is_transactional,
-    )
-    for index in range(count):
-        builder.append(timestamp=timestamp_ms, key=b"k%d" % index, value=value)
-    return bytearray(builder.build())
+def make_batch(count: int = 1, *, value: bytes = b"value", **options) -> bytearray:
+    """Return a batch of `count` records with distinct keys."""
+    return writable_batch(*[value] * count, keys=[b"k%d" % index for index in range(count)], **options)
 
 
 class UnsyncedFile(LocalFile):

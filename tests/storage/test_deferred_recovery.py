@@ -13,7 +13,7 @@ from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, ManualOffload, make_batch, start_manager
-from tests.support.wire import batch
+from tests.support.batches import batch
 
 DATA = Path("/data")
 PARTITIONS = [TopicPartition("t", number) for number in range(MANY_LOGS + 1)]

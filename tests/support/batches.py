@@ -3,9 +3,7 @@
 import time
 
 from ottla.records.builder import BatchBuilder
-
-FIXED_MS = 1_750_000_000_000
-"""Where a `ManualClock` starts."""
+from ottla.testing.clock import START_WALL_MS
 
 
 def batch(*values, key=None, keys=(), timestamp_ms=None, timestamps=(), headers=(), producer=None, **header) -> bytes:
@@ -24,7 +22,7 @@ def batch(*values, key=None, keys=(), timestamp_ms=None, timestamps=(), headers=
     return builder.build()
 
 
-def writable_batch(*values, timestamp_ms=FIXED_MS, **options) -> bytearray:
+def writable_batch(*values, timestamp_ms=START_WALL_MS, **options) -> bytearray:
     """Return a batch for a log or a `Broker`, which stamp it in place. Its bytes are the same in every run."""
     return bytearray(batch(*values, timestamp_ms=timestamp_ms, **options))
 

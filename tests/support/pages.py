@@ -28,6 +28,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from tests.support.process import OTTLA, ServerProcess
+
 ROOT: Final = Path(__file__).parents[2]
 SHOWN_ADDRESS: Final = "localhost:9092"
 SECONDS: Final = 20.0
@@ -152,7 +154,7 @@ class Reader:
     """Somebody who does what a page says."""
 
     directory: Path
-    _broker: subprocess.Popen[str] | None = None
+    _broker: ServerProcess | None = None
     _exports: list[str] = field(default_factory=list)
     _printed: list[str] = field(default_factory=list)
 
@@ -196,29 +198,17 @@ class Reader:
         if "--listen" in words:
             at = words.index("--listen")
             del words[at : at + 2]
-        process = subprocess.Popen(
-            [*OTTLA, "serve", *words, "--listen", "127.0.0.1:0"],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            cwd=self.directory,
-            env=self.environment(),
+        command = [*OTTLA, "serve", *words, "--listen", "127.0.0.1:0"]
+        self._broker = ServerProcess(
+            command, self.directory / ".broker.log", cwd=self.directory, env=self.environment()
         )
-        assert process.stdout is not None
-        line = process.stdout.readline()
-        if not line.startswith("ottla ready on "):
-            process.wait(SECONDS)
-            raise AssertionError(f"ottla serve {shlex.join(words)} did not start: {line!r}")
-        self._broker = process
-        self.address = line.removeprefix("ottla ready on ").strip()
+        self.address = self._broker.wait_until_ready()
 
     def stop_broker(self) -> None:
         """Press Ctrl-C in the broker's terminal."""
         if self._broker is None:
             return
-        with self._broker as process:
-            process.send_signal(signal.SIGINT)
-            code = process.wait(SECONDS)
+        code = self._broker.stop(signal.SIGINT)
         self._broker = None
         assert code == 0, f"the broker ended with {code}"
 
@@ -338,9 +328,6 @@ class Reader:
         targets = re.findall(r"^([a-z-]+):.*## ", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
         assert make["target"] in targets, f"{block}: the Makefile has no {make['target']}"
         return True
-
-
-OTTLA: Final = [sys.executable, "-m", "ottla.cli.main"]
 
 
 def _read_terminal(descriptor: int) -> str:

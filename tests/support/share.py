@@ -1,11 +1,10 @@
 """A share group on the wire, for any broker that a `Room` is connected to."""
 
-import asyncio
-
 from ottla.errors import error_for_code
 from ottla.model import AcknowledgeType
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
+from tests.support.polling import until
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = map(int, AcknowledgeType)
 SETTINGS = {
@@ -40,13 +39,6 @@ def error_name(code):
     return error_for_code(code).name if code else None
 
 
-async def eventually(attempt):
-    async with asyncio.timeout(60):
-        while not (result := await attempt()):
-            await asyncio.sleep(0.01)
-    return result
-
-
 class Queue:
     """A topic and a share group with the same name."""
 
@@ -63,7 +55,7 @@ class Queue:
             is_loaded = error_name((await queue.describe()).error_code) == "GROUP_ID_NOT_FOUND"
             return is_loaded and not (await room.list_offset(name, -1)).error_code
 
-        await eventually(is_ready)
+        await until(is_ready)
         await queue.configure(settings or {})
         if start is not None:
             assert not (await queue.reset(dict.fromkeys(range(partitions), start))).error_code
@@ -94,7 +86,7 @@ class Queue:
             rows = (await self.heartbeat(member_id)).assignment.topic_partitions
             return sum(len(row.partitions) for row in rows) == count
 
-        await eventually(is_assigned)
+        await until(is_assigned)
 
     async def describe(self):
         return (await self.call("SHARE_GROUP_DESCRIBE", group_ids=[self.name])).groups[0]
@@ -113,7 +105,7 @@ class Queue:
         async def has_no_lag():
             return {lag for _, lag in (await self.progress()).values()} == {0}
 
-        await eventually(has_no_lag)
+        await until(has_no_lag)
 
     async def delete(self):
         return error_name((await self.call("DELETE_GROUPS", groups_names=[self.name])).results[0].error_code)

@@ -18,7 +18,8 @@ from ottla.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequestPartition,
     TxnOffsetCommitRequestTopic,
 )
-from tests.support.wire import batch, fetch_request, produce_request
+from tests.support.batches import batch
+from tests.support.wire import fetch_request, produce_request
 
 KIP_98, KIP_890 = PROTOCOLS = ("kip-98", "kip-890")
 

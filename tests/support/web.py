@@ -1,37 +1,32 @@
 """Start `ottla serve --http` and `ottla console` on loopback, and send them plain HTTP requests."""
 
 import re
-import subprocess
-import sys
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
-from types import SimpleNamespace
 from urllib.parse import urlencode
 
-OTTLA = [sys.executable, "-m", "ottla.cli.main"]
+from tests.support.process import OTTLA, launched, serving
+
 FREE = "127.0.0.1:0"
 
 
 @contextmanager
-def _running(arguments, *printed):
-    with subprocess.Popen([*OTTLA, *map(str, arguments)], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            values = {name: process.stdout.readline().split()[-1].removesuffix("/metrics") for name in printed}
-            yield SimpleNamespace(process=process, **values)
-        finally:
-            process.kill()
+def _with_url(launch):
+    with launch as server:
+        server.url = server.wait_for_output(r"^ottla (?:console|metrics) on (\S+)\n")[1].removesuffix("/metrics")
+        yield server
 
 
 def serve_with_http(directory, *flags, settings=None):
     """Yield a broker's `process`, `address` and `url`."""
     defaults = {"listeners": f"PLAINTEXT://{FREE}", "ottla.flush.policy": "os", "group.initial.rebalance.delay.ms": 0}
     overrides = [f"-o{name}={value}" for name, value in (defaults | (settings or {})).items()]
-    return _running(["serve", "--data", directory, "--http", FREE, *overrides, *flags], "address", "url")
+    return _with_url(serving([*OTTLA, "serve", "--data", directory, "--http", FREE, *overrides, *flags]))
 
 
 def standalone_console(bootstrap, *flags):
     """Yield the `process` and `url` of `ottla console`."""
-    return _running(["console", "-b", bootstrap, *flags, "--listen", FREE], "url")
+    return _with_url(launched([*OTTLA, "console", "-b", bootstrap, *flags, "--listen", FREE]))
 
 
 def request(server, path, form=None, **headers):

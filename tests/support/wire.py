@@ -10,8 +10,7 @@ import asyncio
 import functools
 import inspect
 import itertools
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
@@ -41,10 +40,9 @@ from ottla.protocol.messages.produce import (
 )
 from ottla.protocol.schema import Message
 from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
-from ottla.records.compression import Codec
 from ottla.records.crc32c import crc32c
 from ottla.testing.cluster import RunningBroker, running_broker
+from tests.support.batches import batch
 
 SECONDS: Final = 10.0
 """No answer takes longer; a test that waits that long has failed."""
@@ -308,33 +306,6 @@ def on_broker(
         return wrapper
 
     return decorate
-
-
-def batch(
-    *values: bytes | None,
-    keys: Sequence[bytes | None] = (),
-    timestamps: Sequence[int] = (),
-    headers: tuple[tuple[str, bytes | None], ...] = (),
-    codec: Codec = Codec.NONE,
-    producer: tuple[int, int, int] | None = None,
-    is_transactional: bool = False,
-    is_control: bool = False,
-) -> bytes:
-    """Return a batch of these values. `producer` is id, epoch and base sequence; the time is now unless given."""
-    now_ms = int(time.time() * 1000)
-    producer_id, producer_epoch, base_sequence = producer or (-1, -1, -1)
-    builder = BatchBuilder(
-        codec=codec,
-        producer_id=producer_id,
-        producer_epoch=producer_epoch,
-        base_sequence=base_sequence,
-        is_transactional=is_transactional,
-        is_control=is_control,
-    )
-    for number, value in enumerate(values):
-        timestamp = timestamps[number] if timestamps else now_ms
-        builder.append(timestamp, keys[number] if keys else None, value, headers)
-    return builder.build()
 
 
 def sign(records: bytes | bytearray) -> bytes:

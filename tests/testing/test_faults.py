@@ -10,7 +10,8 @@ from ottla.protocol.apis import API
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.schema import StructType
 from ottla.testing.faults.errors import _DIVISIBLE
-from tests.support.wire import batch, batches_of, fetch_request, produce_request
+from tests.support.batches import batch
+from tests.support.wire import batches_of, fetch_request, produce_request
 
 INJECTED = errors.NetworkException
 ROUTES = Router().served()

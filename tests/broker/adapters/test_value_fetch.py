@@ -14,9 +14,9 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.builder import BatchBuilder
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
+from tests.support.batches import append_values
 
 TP = TopicPartition("t", 0)
 MIB = 1 << 20
@@ -69,10 +69,7 @@ def run(tmp_path: Path) -> Callable[[Callable[[RunningBroker], Awaitable[None]]]
 
 
 def append(running: RunningBroker, *values: bytes) -> None:
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(running.broker.clock.wall_ms(), None, value)
-    running.broker.append(running.broker.partition("t", 0), memoryview(bytearray(builder.build())))
+    append_values(running.broker, "t", *values)
 
 
 def take_turns(running: RunningBroker, asked: Asked) -> int:

@@ -10,7 +10,8 @@ from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import FETCH
 from ottla.testing.clock import ManualClock
 from tests.support.acls import AUTHORIZER
-from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, SETTINGS, Queue, eventually
+from tests.support.polling import until
+from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, SETTINGS, Queue
 from tests.support.transactions import KIP_890, WireProducer, find_coordinators
 from tests.support.wire import batches_of, on_broker
 
@@ -27,7 +28,7 @@ async def waiting_fetch(worker, **values):
         await worker.queue.progress()
         return len(purgatory) > before
 
-    await eventually(is_waiting)
+    await until(is_waiting)
     return task
 
 

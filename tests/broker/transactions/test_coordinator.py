@@ -13,8 +13,9 @@ from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.broker.transactions.harness import Connection, deliver, simulated
+from tests.support.batches import batch
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, CommittedReader, committed, retrying
-from tests.support.wire import batch, produce_request
+from tests.support.wire import produce_request
 
 both_protocols = pytest.mark.parametrize("protocol", PROTOCOLS)
 

@@ -21,6 +21,7 @@ from ottla.client import (
 )
 from ottla.errors import FencedInstanceId, OffsetOutOfRange
 from ottla.testing.cluster import broker_in_thread, running_broker
+from tests.support.polling import until
 
 PARTITIONS = 4
 PROTOCOLS = ["eager", "cooperative", "consumer"]
@@ -100,16 +101,6 @@ class Reader:
 
     def owns(self) -> list[int]:
         return sorted(partition.partition for partition in self.journal.owned)
-
-
-async def until(is_so: Callable[[], bool], what: str) -> None:
-    """Wait until something holds."""
-    try:
-        async with asyncio.timeout(10):
-            while not is_so():
-                await asyncio.sleep(0.01)
-    except TimeoutError:
-        raise AssertionError(f"never came true: {what}") from None
 
 
 async def is_shared(*readers: Reader) -> None:

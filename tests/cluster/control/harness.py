@@ -12,6 +12,7 @@ from ottla.model import TopicPartition
 from ottla.server import Server
 from tests.cluster.proxy import Proxy
 from tests.cluster.routing import RoutedConnection
+from tests.support.polling import until
 from tests.support.wire import room_at
 
 SETTINGS = {
@@ -21,13 +22,6 @@ SETTINGS = {
     "ottla.cluster.lease.ms": "60000",
 }
 SHORT_LEASE = {"ottla.cluster.lease.ms": "1500"}
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not (result := condition()):
-            await asyncio.sleep(0.01)
-    return result
 
 
 class Node:

@@ -23,9 +23,11 @@ from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC, ProducerIdentity, Topi
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.server import StartError
-from tests.cluster.control.harness import SHORT_LEASE, clustered, until
+from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
+from tests.support.batches import batch
+from tests.support.polling import until
 from tests.support.transactions import (
     KIP_98,
     PROTOCOLS,
@@ -35,7 +37,7 @@ from tests.support.transactions import (
     find_coordinators,
     retrying,
 )
-from tests.support.wire import batch, produce_request
+from tests.support.wire import produce_request
 
 
 async def create(node, name):

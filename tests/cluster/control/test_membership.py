@@ -14,9 +14,11 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.sync_group import SyncGroupRequest
 from ottla.protocol.messages.unregister_broker import UnregisterBrokerRequest
 from ottla.server import StartError
-from tests.cluster.control.harness import SHORT_LEASE, clustered, until
+from tests.cluster.control.harness import SHORT_LEASE, clustered
+from tests.support.batches import batch
+from tests.support.polling import until
 from tests.support.transactions import find_coordinators
-from tests.support.wire import batch, fetch_request, produce_request
+from tests.support.wire import fetch_request, produce_request
 
 
 async def spread(nodes, *counts):

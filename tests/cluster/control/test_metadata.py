@@ -21,10 +21,11 @@ from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRe
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.write_txn_markers import WriteTxnMarkersRequest
-from tests.cluster.control.harness import clustered, until
+from tests.cluster.control.harness import clustered
 from tests.support.acls import AUTHORIZER
+from tests.support.batches import batch
+from tests.support.polling import until
 from tests.support.transactions import KIP_890, WireProducer, committed, find_coordinators, retrying
-from tests.support.wire import batch
 
 
 @clustered

@@ -6,8 +6,9 @@ from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.share.coordinator import ShareCoordinator
 from ottla.client import ShareConsumer
 from ottla.model import OFFSETS_TOPIC
-from tests.cluster.control.harness import clustered, until
+from tests.cluster.control.harness import clustered
 from tests.cluster.safeguards import control
+from tests.support.polling import until
 from tests.support.share import ACCEPT, SETTINGS, Queue
 
 

@@ -2,7 +2,8 @@
 
 from ottla.errors import NotCoordinator
 from ottla.model import OFFSETS_TOPIC
-from tests.cluster.control.harness import clustered, until
+from tests.cluster.control.harness import clustered
+from tests.support.polling import until
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle
 from tests.support.transactions import retrying
 

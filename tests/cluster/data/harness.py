@@ -15,10 +15,11 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import Pending, ReadLimit
 from ottla.model import IsolationLevel, ProducerIdentity, TopicId, TopicPartition, TxnMarker
-from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.engine.test_engine import bytes_of
+from tests.support.batches import writable_batch
+from tests.support.polling import until
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
 LARGE = b"x" * 300_000
@@ -45,12 +46,6 @@ async def durable(ticket):
     if (await settled(ticket)).error is not None:
         raise ticket.error
     return ticket
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def completed(operation, *arguments):
@@ -97,9 +92,8 @@ class Node:
             await durable(ticket)
 
     def append(self, value, partition=TP, *, key=None, timestamp_ms=None, **producer):
-        builder = BatchBuilder(**producer)
-        builder.append(timestamp_ms or self.cluster.clock.wall_ms(), key, value)
-        return self.log.begin_append(partition, bytearray(builder.build()), self.epoch)
+        records = writable_batch(value, key=key, timestamp_ms=timestamp_ms or self.cluster.clock.wall_ms(), **producer)
+        return self.log.begin_append(partition, records, self.epoch)
 
     async def write(self, *values, partition=TP, **options):
         for value in values:
@@ -188,9 +182,7 @@ class Cluster:
         return await self.sql(f"select count(*) from {rows}")
 
     async def until_exists(self, rows):
-        async with asyncio.timeout(60):
-            while not await self.count(rows):
-                await asyncio.sleep(0.005)
+        await until(lambda: self.count(rows), rows)
 
     async def objects(self):
         return [found.key async for page in self.services.store.list(self.services.key_prefix) for found in page]

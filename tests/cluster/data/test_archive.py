@@ -16,7 +16,8 @@ from ottla.engine import Pending, Shard
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, OFFSETS_TOPIC, TopicPartition
 from ottla.records.compression import Codec
-from tests.cluster.data.harness import LARGE, OTHER, TP, completed, durable, on_loop, topic_id, until
+from tests.cluster.data.harness import LARGE, OTHER, TP, completed, durable, on_loop, topic_id
+from tests.support.polling import until
 
 COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}), min_cleanable_dirty_ratio=0.0)
 DAY = 86_400

@@ -14,8 +14,9 @@ from ottla.errors import KafkaStorageError, RequestTimedOut
 from ottla.model import EARLIEST_TIMESTAMP
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from ottla.server import Server, StartError
-from tests.cluster.data.harness import LARGE, TP, until
+from tests.cluster.data.harness import LARGE, TP
 from tests.cluster.proxy import Proxy
+from tests.support.polling import until
 from tests.support.wire import room_at
 
 

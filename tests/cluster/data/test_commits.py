@@ -11,8 +11,9 @@ import pytest
 from ottla.cluster.data import committer
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import TopicPartition
-from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id, until
+from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy
+from tests.support.polling import until
 
 
 @on_loop

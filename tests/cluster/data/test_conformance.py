@@ -7,9 +7,10 @@ import asyncio
 import pytest
 
 from ottla.errors import KafkaStorageError
-from tests.cluster.data.harness import OTHER, TP, until
+from tests.cluster.data.harness import OTHER, TP
 from tests.engine.test_engine import *  # noqa: F403
 from tests.engine.test_engine import Engine
+from tests.support.polling import until
 
 
 @pytest.fixture

@@ -12,10 +12,11 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
-from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled, until
+from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled
 from tests.cluster.proxy import Proxy
 from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
+from tests.support.polling import until
 
 
 @pytest.fixture

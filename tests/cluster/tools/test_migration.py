@@ -15,9 +15,9 @@ from ottla.cluster.tools import exporter, importer
 from ottla.model import LATEST_TIMESTAMP
 from ottla.server import StartError
 from tests.cluster.brokers import Node
-from tests.cluster.services import free_ports
 from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
 from tests.interop.brokers import KafkaBroker
+from tests.support.ports import free_ports
 from tests.support.wire import room_at
 
 MORE_CASES = ("plain", "unclean", "metadata", "older", "groups", "two-nodes", "timestamps", "upgrade-levels-3.9-iv0")

@@ -20,10 +20,11 @@ from ottla.broker.partition import PartitionRead, take_bytes
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
-from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
+from tests.support.batches import append_values
+from tests.support.polling import until
 from tests.support.turns import BusyClock
 
 SETTINGS = {
@@ -368,10 +369,7 @@ def kafka_values(running: RunningBroker, topic: str, number: int) -> list[bytes]
 
 
 def kafka_append(running: RunningBroker, topic: str, *values: bytes | None, key: bytes | None = b"key") -> None:
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(running.broker.clock.wall_ms(), key, value)
-    running.broker.append(running.broker.partition(topic, 0), memoryview(bytearray(builder.build())))
+    append_values(running.broker, topic, *values, key=key)
 
 
 def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None:
@@ -465,11 +463,6 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_compacted_and_retained(tm
     configs = {"cleanup.policy": "compact,delete", "internal.segment.bytes": "200", "min.cleanable.dirty.ratio": "0.01"}
     values = [b"%02d" % number for number in range(30)]
     expected = b"".join(message(value) for value in values)
-
-    async def until(is_so: Callable[[], bool]) -> None:
-        async with asyncio.timeout(SECONDS):
-            while not is_so():
-                await asyncio.sleep(0.01)
 
     async def seen(running: RunningBroker) -> bytes:
         client = await Client.connect(running)

@@ -39,6 +39,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.storage.harness import ManualOffload
+from tests.support.batches import writable_batch
 from tests.support.turns import BusyClock
 
 TOPIC = "t"
@@ -111,9 +112,7 @@ def talk(tmp_path: Path) -> Conversation:
 
 
 def batch(value: bytes) -> bytes:
-    builder = BatchBuilder()
-    builder.append(1_750_000_000_000, None, value)
-    return bytes(builder.build())
+    return bytes(writable_batch(value))
 
 
 def produce(value: bytes = b"v", *, acks: int = -1, topic: str = TOPIC) -> ProduceRequest:

@@ -15,9 +15,9 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
-from ottla.records.builder import BatchBuilder
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, broker_in_thread, running_broker
+from tests.support.batches import append_values
 
 LISTENERS = {"listeners": "PLAINTEXT://127.0.0.1:0,LITE://127.0.0.1:0"}
 KEEP_ALIVE = {**LISTENERS, "ottla.lite.keep.alive": "true"}
@@ -51,10 +51,7 @@ def run(request: pytest.FixtureRequest) -> Any:
 
 
 def append(running: RunningBroker, *values: bytes) -> None:
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(1000, None, value)
-    running.broker.append(running.broker.partition("events", 0), memoryview(bytearray(builder.build())))
+    append_values(running.broker, "events", *values, timestamp_ms=1000)
 
 
 async def connect(running: RunningBroker) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import random
 import re
 import shutil
-import signal
 from pathlib import Path
 from typing import Final
 
-from tests.interop.brokers import BrokerProcess, KafkaBroker, OttlaBroker, is_open
+from tests.interop.brokers import KafkaBroker, OttlaBroker
 from tests.interop.clients.console import QUICK_JVM
 
 SNAPSHOTS: Final = "metadata.log.max.record.bytes.between.snapshots=3000"
@@ -34,18 +31,6 @@ DOES_NOT_CLEAN: Final = "log.cleaner.enable=false"
 USUAL: Final = re.compile(
     r"Performing controller activation|`log.cleaner.enable` is deprecated|has already been closed"
 )
-
-
-QUIET_PORTS: Final = range(20_000, 30_000)
-"""None of them is lent to outgoing connections, so that a broker still finds its ports free when it starts again."""
-
-
-def find_quiet_port() -> int:
-    """Return the first of two free ports, for a broker and its controller."""
-    while True:
-        port = random.choice(QUIET_PORTS)
-        if not is_open("127.0.0.1", port) and not is_open("127.0.0.1", port + 1):
-            return port
 
 
 class CrossedKafka(KafkaBroker):
@@ -90,14 +75,6 @@ def copy(folder: Path, target: Path) -> Path:
     """Copy a folder of log directories, whatever their broker is."""
     shutil.copytree(folder, target, symlinks=True)
     return target
-
-
-def kill(broker: BrokerProcess) -> None:
-    """End it without a word; `BrokerProcess.stop` then finds it gone."""
-    process = broker._process
-    assert process is not None
-    os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
 
 
 def is_cleaned(folder: Path, *partitions: str) -> bool:

@@ -11,16 +11,7 @@ from typing import TypeVar
 import pytest
 
 from tests.interop.brokers import BrokerProcess
-from tests.interop.crossing.brokers import (
-    CLEANS,
-    DOES_NOT_CLEAN,
-    CrossedKafka,
-    CrossedOttla,
-    copy,
-    find_quiet_port,
-    is_cleaned,
-    kill,
-)
+from tests.interop.crossing.brokers import CLEANS, DOES_NOT_CLEAN, CrossedKafka, CrossedOttla, copy, is_cleaned
 from tests.interop.crossing.seen import Seen, count_records, differences, look
 from tests.interop.crossing.work import (
     KEYS,
@@ -39,12 +30,13 @@ from tests.interop.crossing.work import (
     read_in_group,
     set_config,
     set_rule,
-    wait_until,
     write_codecs,
     write_plain,
     write_transactions,
 )
 from tests.interop.test_kafka_reads_our_files import complaints, dump
+from tests.support.polling import wait_until
+from tests.support.ports import find_free_port
 
 B = TypeVar("B", bound=BrokerProcess)
 Start = Callable[[B], B]
@@ -74,7 +66,7 @@ def start() -> Iterator[Start[BrokerProcess]]:
 def test_from_kafka_to_ottla_and_back(tmp_path: Path, start: Start[BrokerProcess]) -> None:
     """A stopped Kafka, a killed one with an open transaction, and what Ottla makes of that. One test, as starts of
     Kafka are dear."""
-    folder, port = tmp_path / "kafka", find_quiet_port()
+    folder, port = tmp_path / "kafka", find_free_port(2)
     kafka = CrossedKafka(folder, port, CLEANS)
     start(kafka)
     use(kafka, write_transactions)
@@ -88,7 +80,7 @@ def test_from_kafka_to_ottla_and_back(tmp_path: Path, start: Start[BrokerProcess
     start(kafka)
     use_again(kafka)
     killed_kafka = look_at(kafka)
-    kill(kafka)
+    kafka.kill()
     killed = copy(folder, tmp_path / "killed")
 
     ottla = CrossedOttla(stopped, None)
@@ -122,13 +114,13 @@ def test_from_kafka_to_ottla_and_back(tmp_path: Path, start: Start[BrokerProcess
 
 def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[BrokerProcess]) -> None:
     """A directory that only Ottla wrote, compacted and trimmed, and did not close."""
-    port = find_quiet_port()
+    port = find_free_port(2)
     ottla = CrossedOttla(tmp_path, port, CLEANS)
     start(ottla)
     use(ottla)
     work_on(ottla, tmp_path)
     left = look_at(ottla)
-    kill(ottla)
+    ottla.kill()
 
     kafka = CrossedKafka(tmp_path, port, DOES_NOT_CLEAN)
     start(kafka)

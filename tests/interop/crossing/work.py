@@ -235,10 +235,3 @@ def set_config(address: str, topic: str, name: str, value: str) -> None:
     admin = admin_of(address)
     (future,) = admin.incremental_alter_configs([resource]).values()
     future.result(WAIT_SECONDS)
-
-
-def wait_until(is_so: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not is_so():
-        assert time.monotonic() < deadline, f"not so after {WAIT_SECONDS} s: {what}"
-        time.sleep(0.1)

@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -16,13 +15,12 @@ from typing import Any, Final
 from tests.interop.brokers import ROOT
 from tests.interop.clients.franz import FRANZ
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
+from tests.support.polling import wait_until
 
 LIBRARIES: Final = ("confluent-kafka", "kafka-python", "aiokafka")
 NODE_MODULES: Final = Path(os.environ.get("NODE_MODULES", ROOT / ".cache/interop/js/node_modules"))
 WAIT_SECONDS: Final = 120.0 if os.environ.get("OTTLA_INTEROP_BROKER") == "kafka" else 30.0
 """Apache Kafka takes long to come back from a crash."""
-
-POLL_SECONDS: Final = 0.02
 
 
 def command(library: str, arguments: Sequence[str]) -> list[str]:
@@ -121,13 +119,13 @@ class MemberProcess:
         return b"".join(self._errors).decode(errors="replace")
 
 
-def wait_until(is_so: Callable[[], bool], members: Iterable[MemberProcess], what: str) -> None:
+def wait_for_group(is_so: Callable[[], bool], members: Iterable[MemberProcess], what: str) -> None:
     """Wait until something holds of running members."""
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not is_so():
-        told = [(member.library, member.assigned, len(member.records), member.errors[-500:]) for member in members]
-        assert time.monotonic() < deadline, f"not so after {WAIT_SECONDS} s: {what}: {told}"
-        time.sleep(POLL_SECONDS)
+
+    def describe():
+        return f"{what}: {[(one.library, one.assigned, len(one.records), one.errors[-500:]) for one in members]}"
+
+    wait_until(is_so, describe, seconds=WAIT_SECONDS)
 
 
 def share(members: Iterable[MemberProcess], partitions: int) -> bool:

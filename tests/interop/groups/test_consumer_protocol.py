@@ -11,7 +11,7 @@ import pytest
 from ottla.client import Admin
 from ottla.client.admin.groups import GroupDescription
 from tests.interop.brokers import Broker
-from tests.interop.groups.members import MemberProcess, wait_until
+from tests.interop.groups.members import MemberProcess, wait_for_group
 from tests.interop.groups.test_groups import PARTITIONS, SETTINGS, produce, values, wait_for_commits, wait_for_records
 
 LIBRARIES = ("confluent-kafka:consumer", "ottla:consumer", "java:consumer")
@@ -85,7 +85,7 @@ def wait_for_members(broker: Broker, count: int, *members: MemberProcess) -> Non
         assert len(set(flat)) == len(flat), f"a partition is assigned twice: {owned}"
         return group.state == "Stable" and len(owned) == count and all(owned) and flat == list(range(PARTITIONS))
 
-    wait_until(is_so, members, f"{count} members share the partitions")
+    wait_for_group(is_so, members, f"{count} members share the partitions")
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
@@ -95,7 +95,7 @@ def test_a_member_goes_on_where_the_one_before_it_committed(
     wanted = produce(broker, topic, 200)
     first = start_member(library)
     wait_for_records(wanted, first)
-    wait_until(lambda: committed(broker) == 200, [first], "all is committed")
+    wait_for_group(lambda: committed(broker) == 200, [first], "all is committed")
     first.leave()
     assert sorted(values(first)) == sorted(wanted)
 
@@ -138,7 +138,7 @@ def test_three_libraries_share_a_group_through_kills_of_a_member_and_of_the_brok
     wait_for_members(broker, 2, *members[1:])
     wanted |= produce(broker, topic, 100, start=100)
     wait_for_records(wanted, *members)
-    wait_until(lambda: committed(broker) == 200, members, "all is committed")
+    wait_for_group(lambda: committed(broker) == 200, members, "all is committed")
 
     broker.restart()
 
@@ -146,7 +146,7 @@ def test_three_libraries_share_a_group_through_kills_of_a_member_and_of_the_brok
     wait_for_members(broker, 2, *members[1:])
     wanted |= produce(broker, topic, 100, start=200)
     wait_for_records(wanted, *members)
-    wait_until(lambda: committed(broker) == 300, members, "all is committed")
+    wait_for_group(lambda: committed(broker) == 300, members, "all is committed")
 
     broker.kill()
     broker.start()
@@ -181,7 +181,7 @@ def test_a_group_is_migrated_live_and_back(
     assert sorted(member.speaks_classic for member in group.members) == [False, True]
     wanted |= produce(broker, topic, 100, start=100)
     wait_for_records(wanted, old_member, new_member)
-    wait_until(lambda: committed(broker) == 200, [old_member, new_member], "all is committed")
+    wait_for_group(lambda: committed(broker) == 200, [old_member, new_member], "all is committed")
 
     new_member.leave()
 
@@ -205,14 +205,14 @@ def test_a_group_of_the_new_protocol_becomes_a_classic_one_live_and_again_a_new_
     wait_for_members(broker, 2, *members)
     assert type_of(broker) == "consumer"
     wait_for_records(wanted, *members)
-    wait_until(lambda: committed(broker) == 100, members, "all is committed")
+    wait_for_group(lambda: committed(broker) == 100, members, "all is committed")
 
     members[0].leave()
     wait_for_members(broker, 1, *members)
     assert type_of(broker) == "classic"
     wanted |= produce(broker, topic, 100, start=100)
     wait_for_records(wanted, *members)
-    wait_until(lambda: committed(broker) == 200, members, "all is committed")
+    wait_for_group(lambda: committed(broker) == 200, members, "all is committed")
 
     members.append(start_member(new))
     wait_for_members(broker, 2, *members)
@@ -221,7 +221,7 @@ def test_a_group_of_the_new_protocol_becomes_a_classic_one_live_and_again_a_new_
     assert type_of(broker) == "consumer"
     wanted |= produce(broker, topic, 100, start=200)
     wait_for_records(wanted, *members)
-    wait_until(lambda: committed(broker) == 300, members, "all is committed")
+    wait_for_group(lambda: committed(broker) == 300, members, "all is committed")
     assert sorted(values(*members)) == sorted(wanted)
 
 
@@ -234,7 +234,7 @@ def test_a_static_member_keeps_its_partitions_over_its_own_restart(
     wait_for_members(broker, 2, first, second)
     wait_for_records(wanted, first, second)
     wait_for_commits(60, first, second)
-    wait_until(
+    wait_for_group(
         lambda: len(first.partitions) == len(second.partitions) == 3,
         [first, second],
         "each has its share, also where one had read all before the other came",
@@ -243,7 +243,7 @@ def test_a_static_member_keeps_its_partitions_over_its_own_restart(
     first.leave()
 
     again = start_member("confluent-kafka:consumer", instance_id="one")
-    wait_until(lambda: again.partitions == had, [again, second], "it has what it had")
+    wait_for_group(lambda: again.partitions == had, [again, second], "it has what it had")
 
     group = described(broker)
     assert group is not None and epoch is not None and group.group_epoch == epoch.group_epoch

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Producer
 
 from tests.interop.brokers import Broker
-from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_until
+from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_for_group
 
 PARTITIONS = 6
 SETTINGS = (
@@ -57,7 +57,7 @@ def values(*members: MemberProcess) -> list[str]:
 
 
 def wait_for_records(wanted: set[str], *members: MemberProcess) -> None:
-    wait_until(lambda: wanted <= set(values(*members)), members, f"{len(wanted)} records are read")
+    wait_for_group(lambda: wanted <= set(values(*members)), members, f"{len(wanted)} records are read")
 
 
 def wait_for_commits(count: int, *members: MemberProcess) -> None:
@@ -70,11 +70,11 @@ def wait_for_commits(count: int, *members: MemberProcess) -> None:
                 newest[partition] = max(newest.get(partition, 0), offset)
         return sum(newest.values()) >= count
 
-    wait_until(is_so, members, f"{count} records are committed")
+    wait_for_group(is_so, members, f"{count} records are committed")
 
 
 def wait_for_share(*members: MemberProcess) -> None:
-    wait_until(lambda: share(members, PARTITIONS), members, "the partitions are shared out")
+    wait_for_group(lambda: share(members, PARTITIONS), members, "the partitions are shared out")
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
@@ -150,7 +150,7 @@ def test_a_static_member_that_comes_back_disturbs_nobody(
     goes.kill()
     back = start_member(library, instance_id="goes")
 
-    wait_until(lambda: back.partitions == goes.partitions, [stays, back], "it has its partitions again")
+    wait_for_group(lambda: back.partitions == goes.partitions, [stays, back], "it has its partitions again")
     wanted |= produce(broker, topic, 100, start=100)
     wait_for_records(wanted, stays, goes, back)
     assert len(stays.assigned) == before

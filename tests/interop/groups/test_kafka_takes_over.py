@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, To
 from confluent_kafka.admin import AdminClient
 
 from tests.interop.brokers import Broker, KafkaBroker, OttlaBroker
-from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_until
+from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_for_group
 from tests.interop.test_kafka_reads_our_files import complaints, dump
 
 CONTROLLER = "localhost:9093"
@@ -50,8 +50,8 @@ def left(start_broker: Callable[..., Broker], start_member: Callable[..., Member
     members = [start_member(library, broker.address, library) for library in LIBRARIES]
     members.append(start_member("confluent-kafka", broker.address, "static", instance_id="i"))
     for member in members:
-        wait_until(lambda m=member: share([m], PARTITIONS), [member], "it has all partitions")  # type: ignore[misc]
-        wait_until(lambda m=member: sum(m.committed.values()) == 30, [member], "it committed")  # type: ignore[misc]
+        wait_for_group(lambda m=member: share([m], PARTITIONS), [member], "it has all partitions")  # type: ignore[misc]
+        wait_for_group(lambda m=member: sum(m.committed.values()) == 30, [member], "it committed")  # type: ignore[misc]
     for member in members[:-1]:
         member.leave()
     admin = AdminClient({"bootstrap.servers": broker.address})
@@ -118,7 +118,7 @@ def test_kafka_lists_our_groups_with_their_offsets(
         states.update({group.group_id: group.state.name for group in listed})
         return len(states) >= len(LIBRARIES) + 2
 
-    wait_until(is_loaded, [], f"Kafka has loaded the groups: {states}")
+    wait_for_group(is_loaded, [], f"Kafka has loaded the groups: {states}")
     assert states.pop("static") in ("STABLE", "EMPTY")  # its session of three seconds began with Kafka's start
     assert states == {**dict.fromkeys(LIBRARIES, "EMPTY"), "simple": "EMPTY"}
     for group in (*LIBRARIES, "static"):
@@ -128,7 +128,7 @@ def test_kafka_lists_our_groups_with_their_offsets(
     assert offsets_of(admin, "simple") == {0: (7, "note")}
 
     member = start_member("confluent-kafka", taken_over.address, "confluent-kafka")
-    wait_until(lambda: share([member], PARTITIONS), [member], "it has all partitions")
+    wait_for_group(lambda: share([member], PARTITIONS), [member], "it has all partitions")
     member.leave()
     assert member.records == []
     taken_over.stop()

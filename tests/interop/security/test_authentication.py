@@ -11,7 +11,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from benchmarks.processes import find_free_port
 from ottla.client.properties import ClientProperties
 from ottla.client.sync import Admin
 from ottla.config.java_classes import SECURITY_PACKAGE
@@ -19,10 +18,12 @@ from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.security.sasl.jaas import LOGIN_MODULES, format_jaas_config
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
-from tests.interop.brokers import OTTLA, READY, BrokerProcess, is_open
+from tests.interop.brokers import OTTLA, BrokerProcess
 from tests.interop.clients.client import run
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.interop.security import clients
+from tests.support.ports import find_free_port, is_open
+from tests.support.process import READY
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # kafka-python leaks sockets if bootstrap fails
 

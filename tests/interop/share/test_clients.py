@@ -11,7 +11,8 @@ from tests.client.test_share_consumer import Jobs, TestOnAnyBroker
 from tests.interop.brokers import ROOT, KafkaBroker, OttlaBroker
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.interop.tool_runner import ToolRunner
-from tests.support.share import ACCEPT, FLAGS, REJECT, RELEASE, Queue, eventually
+from tests.support.polling import until
+from tests.support.share import ACCEPT, FLAGS, REJECT, RELEASE, Queue
 from tests.support.wire import batches_of, room_at
 
 __all__ = ["TestOnAnyBroker"]
@@ -116,7 +117,7 @@ def test_a_group_continues_when_its_directory_moves(tmp_path):
             async def is_still_member():
                 return (await queue.heartbeat("a", 2)).member_epoch == 2
 
-            await eventually(is_still_member)
+            await until(is_still_member)
             worker = await queue.worker()
             assert await worker.fetch(max_wait_ms=8000) == expected
             assert await worker.ack(*acknowledgements) is None

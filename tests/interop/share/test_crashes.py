@@ -3,7 +3,6 @@
 import random
 import subprocess
 import sys
-import time
 from itertools import count
 
 import pytest
@@ -12,18 +11,12 @@ from ottla.client.sync import Admin, Consumer
 from tests.client.test_share_consumer import Jobs
 from tests.interop.brokers import ROOT
 from tests.interop.share.worker import note
+from tests.support.polling import wait_until
 from tests.support.share import FLAGS
 
 WORKERS = 8
 LIMIT = 3
 JOBS_PER_ROUND = 80
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def check_journal(lines):

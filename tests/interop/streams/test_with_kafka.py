@@ -5,9 +5,10 @@ from contextlib import ExitStack, closing
 
 from ottla.client import sync
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
-from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla, find_quiet_port
+from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
 from tests.interop.tool_runner import ToolRunner
 from tests.interop.transactions.test_with_kafka import run
+from tests.support.ports import find_free_port
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle, subtopology, topology
 from tests.support.transactions import retrying
 
@@ -65,7 +66,7 @@ def test_groups_move_from_kafka_to_ottla_and_back_without_a_new_epoch(tmp_path):
             await applications[-1].add_member(room)
         await create_and_delete(room, applications[-1].group)
 
-    port = find_quiet_port()
+    port = find_free_port(2)
     kafka, ottla = CrossedKafka(tmp_path, port, *SETTINGS), CrossedOttla(tmp_path, port, *SETTINGS)
     for broker in kafka, ottla, kafka:
         with ExitStack() as cleanup:

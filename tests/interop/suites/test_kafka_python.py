@@ -15,9 +15,9 @@ from typing import Final
 
 import pytest
 
-from benchmarks.processes import find_free_port
 from tests.interop.brokers import KAFKA_HOME, ROOT, Broker, OttlaBroker, make_broker
 from tests.interop.suites.outcomes import FOLDER, Outcome, check_as_recorded, lacking, passed_or
+from tests.support.ports import find_free_port
 
 SUITE: Final = Path(os.environ.get("KAFKA_PYTHON", ROOT / ".cache/interop/kafka-python/kafka_python-3.0.12"))
 FILES: Final = tuple(f"test/integration/test_{kind}_integration.py" for kind in ("admin", "consumer", "producer"))

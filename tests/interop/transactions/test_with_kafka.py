@@ -5,8 +5,9 @@ from contextlib import ExitStack, closing
 
 from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
-from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla, find_quiet_port
+from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
 from tests.interop.tool_runner import ToolRunner
+from tests.support.ports import find_free_port
 from tests.support.transactions import (
     KIP_98,
     PROTOCOLS,
@@ -73,7 +74,7 @@ def outputs(producers):
 
 
 def test_open_and_prepared_transactions_move_from_kafka_to_ottla_and_back(tmp_path):
-    port = find_quiet_port()
+    port = find_free_port(2)
     kafka, ottla = CrossedKafka(tmp_path, port), CrossedOttla(tmp_path, port)
     with ExitStack() as cleanup:
         cleanup.callback(kafka.stop)

@@ -20,26 +20,19 @@ from ottla.model import (
     NO_TIMESTAMP_MS,
     TopicPartition,
 )
-from ottla.records.builder import BatchBuilder
 from ottla.records.reading import decode
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, Kept, ManualOffload, make_batch, make_manager, start_manager, take_bytes
 from tests.storage.jafka.harness import message, segments
+from tests.support.batches import writable_batch
 
 JAFKA = LogConfig(ottla_format="jafka", retention_ms=1000)
 
 
-def batch(*values: bytes) -> bytearray:
-    builder = BatchBuilder()
-    for value in values:
-        builder.append(5, None, value)
-    return bytearray(builder.build())
-
-
 def append(manager: LogManager, *values: bytes) -> None:
-    manager.for_format(JAFKA).begin_append(TP, batch(*values), leader_epoch=0)
+    manager.for_format(JAFKA).begin_append(TP, writable_batch(*values), leader_epoch=0)
 
 
 def values(manager: LogManager, offset: int = 0) -> list[bytes]:
@@ -169,7 +162,7 @@ def test_settings_hold_from_when_they_change(tmp_path: Path) -> None:
 def test_a_deleted_topic_leaves_nothing_open_and_one_of_its_name_begins_anew(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = restart(tmp_path, fsync=True, offload=offload)
-    ticket = manager.for_format(JAFKA).begin_append(TP, batch(b"one"), leader_epoch=0)
+    ticket = manager.for_format(JAFKA).begin_append(TP, writable_batch(b"one"), leader_epoch=0)
     manager.delete(TP)
     offload.run_all()
     assert isinstance(ticket.error, KafkaStorageError)
@@ -236,7 +229,7 @@ def test_what_was_acknowledged_outlives_power_cuts_under_its_number(seed: int) -
         assert {number: found[number] for number in acknowledged} == acknowledged
         for _ in range(dice.randrange(1, 30)):
             value = dice.randbytes(dice.randrange(60))
-            ticket = log.begin_append(TP, batch(value), leader_epoch=0)
+            ticket = log.begin_append(TP, writable_batch(value), leader_epoch=0)
             waiting.append((ticket, value))
             if dice.random() < 0.5:
                 offload.run_loop()

@@ -22,6 +22,7 @@ from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTo
 from ottla.testing.clock import ManualClock
 from tests.storage.harness import FailingFileSystem, make_host, take_bytes
 from tests.storage.jafka.harness import EVERY_MESSAGE, KEPT_A_SECOND, SMALL, message, open_topic_log, packed, segments
+from tests.support.batches import writable_batch
 
 ALL = 1 << 40
 
@@ -54,13 +55,6 @@ def numbers(log: JafkaTopicLog) -> list[int]:
             found.append(at)
         offset = found[-1] + 1
     return found
-
-
-def batch(*values: bytes | None, key: bytes | None = None, **settings: int | bool | Codec) -> bytearray:
-    builder = BatchBuilder(**settings)  # type: ignore[arg-type]
-    for value in values:
-        builder.append(5, key, value)
-    return bytearray(builder.build())
 
 
 def test_each_payload_is_a_record_also_those_in_a_compressed_set(tmp_path: Path) -> None:
@@ -396,7 +390,7 @@ def test_a_batch_is_appended_as_plain_messages_and_flushed_at_once(tmp_path: Pat
     host.on_advance = advanced.append
     log = open_topic_log(tmp_path, JafkaLogSettings(flush_messages=500), host=host)
     append(log, message(b"zero"))
-    ticket = log.append_batch(batch(b"one", b"", codec=Codec.GZIP))
+    ticket = log.append_batch(writable_batch(b"one", b"", codec=Codec.GZIP))
     assert (ticket.base_offset, ticket.last_offset, ticket.log_append_time_ms) == (1, 2, NO_TIMESTAMP_MS)
     assert (ticket.is_durable, log.offsets()) == (False, LogOffsets(0, 0, 0, 3))
     offload.run_all()
@@ -407,17 +401,17 @@ def test_a_batch_is_appended_as_plain_messages_and_flushed_at_once(tmp_path: Pat
 
 def test_without_syncs_an_append_is_done_at_once(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, JafkaLogSettings(flush_messages=500))
-    assert log.append_batch(batch(b"one")).is_durable
+    assert log.append_batch(writable_batch(b"one")).is_durable
     assert log.offsets() == LogOffsets(0, 1, 1, 1)
 
 
 @pytest.mark.parametrize(
     "refused",
     [
-        batch(b"v", key=b"k"),
-        batch(None),
-        batch(b"v", producer_id=5, producer_epoch=0, base_sequence=0),
-        batch(b"v", producer_id=5, producer_epoch=0, is_transactional=True),
+        writable_batch(b"v", key=b"k"),
+        writable_batch(None),
+        writable_batch(b"v", producer_id=5, producer_epoch=0, base_sequence=0),
+        writable_batch(b"v", producer_id=5, producer_epoch=0, is_transactional=True),
     ],
 )
 def test_what_messages_cannot_say_is_refused(tmp_path: Path, refused: bytearray) -> None:
@@ -439,11 +433,11 @@ def test_who_waits_for_a_sync_that_fails_hears_of_it(tmp_path: Path) -> None:
     host, offload = make_host(fsync=True, filesystem=files)
     log = open_topic_log(tmp_path, EVERY_MESSAGE, host=host)
     files.is_sync_failing = True
-    ticket = log.append_batch(batch(b"one"))
+    ticket = log.append_batch(writable_batch(b"one"))
     offload.run_all()
     assert isinstance(ticket.error, KafkaStorageError)
     with pytest.raises(KafkaStorageError):
-        log.append_batch(batch(b"two"))
+        log.append_batch(writable_batch(b"two"))
     files.is_sync_failing = False
     inode = (tmp_path / f"{0:020d}.jafka").stat().st_ino
     again = open_topic_log(tmp_path, host=make_host(fsync=True)[0], is_clean=False)
@@ -455,7 +449,7 @@ def test_who_waits_for_a_sync_that_fails_hears_of_it(tmp_path: Path) -> None:
 def test_who_waits_when_the_topic_is_deleted_hears_of_it(tmp_path: Path) -> None:
     host, offload = make_host(fsync=True)
     log = open_topic_log(tmp_path, EVERY_MESSAGE, host=host, config=KEPT_A_SECOND)
-    ticket = log.append_batch(batch(b"one"))
+    ticket = log.append_batch(writable_batch(b"one"))
     log.discard(KafkaStorageError("deleted"))
     offload.run_all()
     assert ticket.error is not None

@@ -7,16 +7,14 @@ from pathlib import Path
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.kraft.segments import Corruption, MetadataSegments, ValidPrefix
 from ottla.storage.log.index import OffsetIndex
+from tests.support.batches import writable_batch
 
 
 def batch_at(offset: int, size_bytes: int = 10) -> bytes:
-    builder = BatchBuilder(base_offset=offset, leader_epoch=1)
-    builder.append(0, None, bytes(size_bytes))
-    return builder.build()
+    return bytes(writable_batch(bytes(size_bytes), timestamp_ms=0, base_offset=offset, leader_epoch=1))
 
 
 def write(directory: Path, base_offset: int, *batches: bytes) -> Path:

@@ -16,7 +16,8 @@ from ottla.testing.cluster import running_broker
 from tests.dialects.kafka import test_session
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.storage.harness import ManualOffload
-from tests.support.wire import ACKS_ALL, NONE, Peer, Room, batch, fetch_request, on_broker
+from tests.support.batches import batch
+from tests.support.wire import ACKS_ALL, NONE, Peer, Room, fetch_request, on_broker
 
 CORRUPT_MESSAGE = 2
 INVALID_REQUIRED_ACKS = 21
