@@ -9,6 +9,13 @@ import signal
 
 import pytest
 
+pytest.register_assert_rewrite(
+    "tests.support",
+    "tests.client.producer.transaction_conformance",
+    "tests.engine.conformance",
+    "tests.client.share_conformance",
+)
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

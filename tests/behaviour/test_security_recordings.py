@@ -12,10 +12,10 @@ import pytest
 
 from ottla.config.properties import parse_properties
 from tests.behaviour.moved_time import MovedTimeLoop
+from tests.behaviour.recordings import recorded_server
 from tests.behaviour.replayer import replay_all
 from tests.behaviour.scenario import areas, load_area
 from tests.behaviour.secure_replayer import SECURITY, SecureRun
-from tests.behaviour.test_recordings import recorded_server
 
 CREATION_RACE = re.compile(r"authorization/authz-metadata-missing-v\d+-describe-and-(cluster-)?create")
 """These recorded that Kafka had not finished auto-creating a topic by the next request. Ottla has."""

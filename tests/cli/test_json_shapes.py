@@ -11,16 +11,15 @@ from typing import Final
 import pytest
 
 from ottla.acls import Acl, Operation, Resource
-from ottla.cli.json_shapes import BASE64_SUFFIX, LINES, OFTEN_ABSENT, SHAPES, Shape, format_shape
+from ottla.cli.json_shapes import LINES, OFTEN_ABSENT, SHAPES, format_shape
 from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.profiles import write_profile
 from ottla.testing.cluster import broker_in_thread
+from tests.cli.json_shapes import misfit
 from tests.support.acls import AS_SUPER_USER
-
-KINDS: Final[dict[str, tuple[type, ...]]] = {"text": (str,), "number": (int, float), "yes/no": (bool,)}
 
 WORDS: Final = {
     "topics create": ("made",),
@@ -68,30 +67,6 @@ WORDS: Final = {
     "storage repair": ("{stopped}",),
     "dump-log": ("{log}", "--records"),
 }
-
-
-def misfit(shape: Shape, value: object, where: str = "", absent: tuple[str, ...] = ()) -> str | None:
-    """Return where and how a value is not what a shape says, None where it is."""
-    if isinstance(shape, str):
-        if value is None:
-            return None if shape.endswith("?") or shape == "any" else f"{where} is null"
-        kinds = KINDS.get(shape.removesuffix("?"), (object,))
-        is_other = isinstance(value, bool) and bool not in kinds and shape != "any"
-        return f"{where} is {value!r}, not {shape}" if is_other or not isinstance(value, kinds) else None
-    if value is None:
-        return None  # a list or an object that is not known
-    if isinstance(shape, list):
-        if not isinstance(value, list):
-            return f"{where} is no list"
-        found = (misfit(shape[0], one, f"{where}[{index}]") for index, one in enumerate(value))
-        return next((text for text in found if text is not None), None)
-    if not isinstance(value, dict):
-        return f"{where} is no object"
-    names = {name.removesuffix(BASE64_SUFFIX) for name in value}
-    if "*" not in shape and (names - shape.keys() or shape.keys() - names - set(absent)):
-        return f"{where} has {sorted(names)}, not {sorted(shape)}"
-    found = (misfit(shape.get(name, shape.get("*", "text")), one, f"{where}.{name}") for name, one in value.items())
-    return next((text for text in found if text is not None), None)
 
 
 @pytest.fixture(scope="module")

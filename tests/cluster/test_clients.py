@@ -7,8 +7,8 @@ import pytest
 
 from tests.cluster.brokers import Cluster
 from tests.interop.clients import CLIENTS
-from tests.interop.test_records_through_clients import rows_of
-from tests.interop.transactions import test_exactly_once as exactly_once
+from tests.interop.rows import rows_of
+from tests.interop.transactions import pipelines as exactly_once
 
 REPLICATED = (
     "default.replication.factor=3",

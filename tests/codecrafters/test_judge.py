@@ -8,7 +8,6 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.codecrafters import test_stages
 from tests.codecrafters.tester import PROGRAM
 
 
@@ -29,6 +28,6 @@ def test_the_tester_is_told_every_stage(tmp_path: Path) -> None:
     assert lines[2] == str(PROGRAM.parent)
     stages = json.loads(lines[3])
     assert all(set(stage) == {"slug", "tester_log_prefix", "title"} for stage in stages)
-    tested = [name[5:8] for name in vars(test_stages) if re.match(r"test_[a-z]{2}\d_", name)]
+    tested = re.findall(r"def test_([a-z]{2}\d)_", Path(__file__).with_name("test_stages.py").read_text())
     assert len(tested) == 25
     assert [stage["slug"] for stage in stages] == tested

@@ -9,7 +9,7 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.client.lite import LiteClient
 from ottla.dialects.jafka.codec import RequestType
 from ottla.errors import TopicAuthorizationFailed
-from tests.dialects.jafka import test_dialogue as jafka
+from tests.dialects.jafka import harness as jafka
 from tests.support.acls import AUTHORIZER, grant, revoke
 from tests.support.wire import on_broker
 

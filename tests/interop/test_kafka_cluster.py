@@ -11,7 +11,7 @@ import pytest
 from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Producer, ProducerSettings, TopicPartition
 from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
-from tests.client.producer import test_transactions
+from tests.client.producer.transaction_conformance import TransactionConformance
 from tests.interop.brokers import KAFKA_HOME, OTTLA, BrokerProcess
 from tests.support.ports import find_free_port, is_open
 
@@ -137,7 +137,7 @@ def test_admin_calls_follow_a_reassignment(address):
     asyncio.run(work())
 
 
-class TestTransactionsOnKafka(test_transactions.TestTransactions):
+class TestTransactionsOnKafka(TransactionConformance):
     pass
 
 

@@ -9,26 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.brokers import KAFKA_HOME, Broker
+from tests.interop.brokers import Broker
 from tests.interop.clients import Codec, Row
-from tests.interop.clients.client import run
 from tests.interop.clients.confluent import ConfluentClient
-from tests.interop.clients.console import QUICK_JVM
+from tests.interop.dump_tool import complaints, dump
 
-COMPLAINT = re.compile(r"(?i)exception|error|invalid|corrupt|mismatch|unexpected|could not|non-consecutive|not valid")
 CODECS: tuple[Codec, ...] = ("none", "gzip", "snappy", "lz4", "zstd")
 
 SMALLEST_SEGMENT_BYTES = 1 << 20  # KIP-1030
-
-
-def dump(*arguments: str) -> str:
-    return run([str(KAFKA_HOME / "bin/kafka-dump-log.sh"), *arguments], environment=QUICK_JVM)
-
-
-def complaints(printed: str) -> list[str]:
-    """Return the lines that speak of damage; `isvalid: true` and field names are no complaint."""
-    lines = (line for line in printed.splitlines() if "isvalid: true" not in line or "isvalid: false" in line)
-    return [line for line in lines if COMPLAINT.search(line)]
 
 
 @pytest.fixture

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.interop.admin_tools import Tools
 from tests.interop.brokers import KAFKA_HOME, Broker, KafkaBroker, OttlaBroker
 from tests.interop.clients import Row
 from tests.interop.clients.client import run
 from tests.interop.clients.confluent import ConfluentClient
 from tests.interop.clients.console import QUICK_JVM
-from tests.interop.test_kafka_admin_tools import Tools
 
 SECONDS = 30.0
 SLOW, FAST = 10_000, 1_000_000_000

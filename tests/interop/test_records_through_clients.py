@@ -7,6 +7,7 @@ import pytest
 from tests.interop.brokers import Broker
 from tests.interop.clients import CLIENTS, Acks, Client, Codec, Row
 from tests.interop.clients.confluent import ConfluentClient
+from tests.interop.rows import rows_of
 
 MAX_MESSAGE_BYTES = 1_048_588
 BATCH_HEADER_BYTES = 61
@@ -16,10 +17,6 @@ bytes, attributes, deltas of time and offset, the key with its length, and the c
 
 CODECS: tuple[Codec, ...] = ("none", "gzip", "snappy", "lz4", "zstd")
 ACKS: tuple[Acks, ...] = (0, 1, -1)
-
-
-def rows_of(count: int, start: int = 0) -> list[Row]:
-    return [Row(f"key-{i % 7}", f"value number {i}") for i in range(start, start + count)]
 
 
 @pytest.mark.parametrize("acks", ACKS)

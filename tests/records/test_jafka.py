@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gzip
 import struct
-import zlib
 from random import Random
 
 import pytest
@@ -12,13 +10,9 @@ import pytest
 from ottla.errors import CorruptMessage, InvalidRecord, MessageTooLarge
 from ottla.records.compression import MAX_INFLATED_BYTES
 from ottla.records.jafka import MESSAGE_COST_BYTES, PIECE_BYTES, STEP_MESSAGES, Piece, SetWalk, build_set, entry_size
+from tests.records.jafka_messages import HELLO, message, packed
 
-HELLO = bytes.fromhex("0000000b01003610a68668656c6c6f")
 LIMIT = 1000
-
-
-def message(payload: bytes, *, attributes: int = 0) -> bytes:
-    return struct.pack(">ibBI", 6 + len(payload), 1, attributes, zlib.crc32(payload)) + payload
 
 
 def check_produced(
@@ -31,10 +25,6 @@ def check_produced(
         payloads += walk.take()
     assert sum(piece.payload_count for piece in walk.pieces) == len(payloads)
     return bytes(data[: walk.end]), payloads
-
-
-def packed(data: bytes) -> bytes:
-    return message(gzip.compress(data), attributes=1)
 
 
 def test_a_message_is_what_jafka_writes() -> None:

@@ -8,7 +8,7 @@ from ottla.errors import KafkaError
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
 from ottla.records.reading import decode
-from tests.records.test_jafka import HELLO, message, packed
+from tests.records.jafka_messages import HELLO, message, packed
 
 INNER = packed(message(b"a") + message(b"") + message(b"c"))
 DATA = HELLO + INNER + message(b"last", attributes=0x80)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import sys
-import tarfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -40,8 +39,7 @@ from ottla.records.crc32c import crc32c
 from ottla.server import Server, StartError
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
-from tests.storage.harness import GOLDEN
-from tests.storage.logdir.test_directories import ADOPTED, CASES, digest, expectation, log_directories, partitions_of
+from tests.storage.logdir.golden import ADOPTED, CASES, digest, expectation, partitions_of, unpack
 from tests.support.abandoned import open_files
 from tests.support.batches import batch
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all
@@ -49,12 +47,6 @@ from tests.support.process import refused, serving, started
 from tests.support.wire import Room, batches_of, room_at
 
 REFUSED = refuse_change().code
-
-
-def unpack(case: str, directory: Path) -> list[Path]:
-    with tarfile.open(GOLDEN / "directories" / f"{case}.tar.gz") as archive:
-        archive.extractall(directory, filter="fully_trusted")
-    return log_directories(directory)
 
 
 def state_of(directory: Path) -> dict[str, tuple[object, ...]]:

@@ -4,7 +4,9 @@ from ottla.errors import error_for_code
 from ottla.model import AcknowledgeType
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
+from ottla.testing.clock import ManualClock
 from tests.support.polling import until
+from tests.support.wire import on_broker
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = map(int, AcknowledgeType)
 SETTINGS = {
@@ -164,3 +166,7 @@ def first_error(rows):
         return rows
     codes = (row.error_code or getattr(row, "acknowledge_error_code", 0) for row in rows)
     return error_name(next(filter(None, codes), 0))
+
+
+def on_manual_clock(settings=None):
+    return on_broker(SETTINGS | (settings or {}), clock=ManualClock)

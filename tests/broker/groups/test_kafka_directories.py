@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
-import json
 import tarfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -23,16 +21,10 @@ from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_reco
 from ottla.storage.state_store import LocalStateStore
 from ottla.testing.clock import ManualClock
 from tests.broker.groups.harness import make_coordinator
-from tests.storage.harness import GOLDEN, start_manager
+from tests.broker.kafka_directories import DIRECTORIES, expectation
+from tests.storage.harness import start_manager
 
 CASES = ("groups", "transactions", "older", "two-nodes", "unclean")
-DIRECTORIES = GOLDEN / "directories"
-
-
-def expectation(case: str) -> Mapping[str, Any]:
-    with gzip.open(DIRECTORIES / f"{case}.json.gz", "rt") as file:
-        found: Mapping[str, Any] = json.load(file)
-    return found
 
 
 def classic_groups(case: str) -> dict[str, Any]:

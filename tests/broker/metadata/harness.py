@@ -12,7 +12,7 @@ from typing import Any
 
 from ottla.broker.metadata.image import ListenerImage, TopicImage
 from ottla.broker.metadata.local_controller import LocalController
-from ottla.broker.metadata.records import MetadataRecord, encode_record
+from ottla.broker.metadata.records import ClientQuotaRecord, MetadataRecord, QuotaEntityData, encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
 from ottla.broker.metadata.state import MetadataState
 from ottla.config.broker_config import BrokerConfig
@@ -155,3 +155,8 @@ def unpack_metadata(case: str, target: Path) -> list[Path]:
         members = [member for member in archive.getmembers() if METADATA_DIRECTORY in member.name]
         archive.extractall(target, members, filter="fully_trusted")
     return sorted(target.glob(f"*/{METADATA_DIRECTORY}"))
+
+
+def quota(entity: dict[str, str | None], key: str, value: float, *, remove: bool = False) -> ClientQuotaRecord:
+    parts = [QuotaEntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
+    return ClientQuotaRecord(entity=parts, key=key, value=value, remove=remove)

@@ -7,16 +7,10 @@ import math
 import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, decide_alter_client_quotas, is_address
-from ottla.broker.metadata.records import ClientQuotaRecord, QuotaEntityData
 from ottla.broker.metadata.state import MetadataState
-from tests.broker.metadata.harness import state_of
+from tests.broker.metadata.harness import quota, state_of
 
 ALICE = {"user": "alice"}
-
-
-def quota(entity: dict[str, str | None], key: str, value: float, *, remove: bool = False) -> ClientQuotaRecord:
-    parts = [QuotaEntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()]
-    return ClientQuotaRecord(entity=parts, key=key, value=value, remove=remove)
 
 
 STATE = state_of(quota({"user": "alice"}, "producer_byte_rate", 1000.0))

@@ -6,8 +6,7 @@ import pytest
 
 from ottla.broker.metadata.client_quotas import QuotaFilter
 from ottla.errors import KafkaError
-from tests.broker.metadata.harness import state_of
-from tests.broker.metadata.test_alter_client_quotas import quota
+from tests.broker.metadata.harness import quota, state_of
 
 EXACT, DEFAULT, ANY = 0, 1, 2
 

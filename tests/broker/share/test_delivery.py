@@ -8,16 +8,11 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Resource
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.quotas import FETCH
-from ottla.testing.clock import ManualClock
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import until
-from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, SETTINGS, Queue
+from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, on_manual_clock
 from tests.support.transactions import KIP_890, WireProducer, find_coordinators
-from tests.support.wire import batches_of, on_broker
-
-
-def on_manual_clock(settings=None):
-    return on_broker(SETTINGS | (settings or {}), clock=ManualClock)
+from tests.support.wire import batches_of
 
 
 async def waiting_fetch(worker, **values):

@@ -6,8 +6,7 @@ from hypothesis import strategies as st
 
 from ottla.broker.groups.assignors import AssignableMember, TopicIdPartition
 from ottla.broker.groups.share.assignor import assign
-from tests.broker.share.test_delivery import on_manual_clock
-from tests.support.share import Queue, error_name
+from tests.support.share import Queue, error_name, on_manual_clock
 
 
 @given(st.lists(st.tuples(st.sets(st.sampled_from("abcdefghijkl"), min_size=1), st.integers(1, 9)), max_size=5))

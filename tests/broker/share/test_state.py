@@ -13,9 +13,8 @@ from ottla.broker.runtime.share_state import ARCHIVING, Run, merge_runs
 from ottla.client.sync import Admin
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.test_kafka_directories import DIRECTORIES, expectation
-from tests.broker.share.test_delivery import on_manual_clock
-from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name
+from tests.broker.kafka_directories import DIRECTORIES, expectation
+from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name, on_manual_clock
 from tests.support.wire import open_room
 
 RUNS = st.builds(Run, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))

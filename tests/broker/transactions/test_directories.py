@@ -10,7 +10,7 @@ from ottla.broker.transactions.state import decode_transaction, encode_transacti
 from ottla.model import TRANSACTION_TOPIC
 from ottla.protocol.primitives import DecodeError
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.test_kafka_directories import DIRECTORIES, expectation
+from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.support.transactions import KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
 from tests.support.wire import open_room
 

@@ -3,61 +3,21 @@
 from __future__ import annotations
 
 import gzip
-import io
 import json
 import os
 import signal
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
-from ottla.cli.main import main
 from ottla.cli.reference import leaf_commands
 from ottla.testing.cluster import broker_in_thread
+from tests.cli.harness import DEAD, Ottla
 
-DEAD = "127.0.0.1:1"
 DIRECTORIES = Path(__file__).parents[2] / "golden" / "directories"
-
-
-class Result(NamedTuple):
-    """What a command did."""
-
-    code: int
-    out: str
-    err: str
-
-
-@pytest.fixture(scope="module")
-def address() -> Iterator[str]:
-    with broker_in_thread({"auto.create.topics.enable": "false"}) as running:
-        yield running.address
-
-
-class Ottla:
-    """Runs commands in this process."""
-
-    def __init__(self, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-        self._capsys = capsys
-        self._monkeypatch = monkeypatch
-
-    def __call__(self, *words: str, stdin: bytes = b"") -> Result:
-        self._monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        with pytest.raises(SystemExit) as ended:
-            main(words)
-        code = ended.value.code
-        captured = self._capsys.readouterr()
-        return Result(code if isinstance(code, int) else 0, captured.out, captured.err)
-
-
-@pytest.fixture
-def ottla(address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Ottla:
-    monkeypatch.setenv("OTTLA_BOOTSTRAP", address)
-    return Ottla(capsys, monkeypatch)
 
 
 def test_a_topic_from_creation_to_deletion(ottla: Ottla) -> None:

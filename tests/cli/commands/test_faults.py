@@ -18,7 +18,7 @@ from ottla.client import TopicPartition, sync
 from ottla.commitlog import CommitLog
 from ottla.records.record import Record
 from ottla.testing.cluster import broker_in_thread
-from tests.cli.commands.test_commands import Ottla
+from tests.cli.harness import Ottla
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition
 from ottla.client.admin.groups import GroupDescription
 from ottla.testing.cluster import broker_in_thread
-from tests.cli.commands.test_commands import Ottla
+from tests.cli.harness import Ottla
 
 T0 = TopicPartition("shared", 0)
 
@@ -22,12 +22,6 @@ def address() -> Iterator[str]:
     settings = {"auto.create.topics.enable": "false", "group.initial.rebalance.delay.ms": "0"}
     with broker_in_thread(settings) as running:
         yield running.address
-
-
-@pytest.fixture
-def ottla(address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Ottla:
-    monkeypatch.setenv("OTTLA_BOOTSTRAP", address)
-    return Ottla(capsys, monkeypatch)
 
 
 @pytest.fixture(autouse=True)

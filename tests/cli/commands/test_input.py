@@ -14,10 +14,7 @@ from ottla.cli.common import input_lines
 from ottla.cli.main import main
 from ottla.errors import MessageTooLarge
 from ottla.records.builder import BatchBuilder
-from tests.cli.commands import test_commands
 
-address = test_commands.address
-ottla = test_commands.ottla
 BOM = b"\xef\xbb\xbf"
 
 

@@ -9,20 +9,13 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.testing.cluster import broker_in_thread
-from tests.cli.commands.test_commands import Ottla
-from tests.client.producer.test_transactions import committed_values
+from tests.client.reading import committed_values
 
 
 @pytest.fixture(scope="module")
 def address():
     with broker_in_thread() as running:
         yield running.address
-
-
-@pytest.fixture
-def ottla(address, capsys, monkeypatch):
-    monkeypatch.setenv("OTTLA_BOOTSTRAP", address)
-    return Ottla(capsys, monkeypatch)
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,8 @@ import json
 import pytest
 
 from ottla.client.profiles import profile_path
-from tests.cli.commands import test_commands
-from tests.cli.commands.test_commands import DEAD
+from tests.cli.harness import DEAD
 from tests.support.process import command, refused
-
-address = test_commands.address
-ottla = test_commands.ottla
 
 
 def test_precedence(ottla, address, tmp_path):

@@ -12,10 +12,8 @@ import pytest
 
 from ottla.commitlog import check_log
 from ottla.testing.cluster import broker_in_thread
-from tests.cli.commands import test_commands
 from tests.support.process import started
 
-ottla = test_commands.ottla
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
 LINES = b"".join(b"%099d\n" % number for number in range(3000))
 

@@ -17,7 +17,7 @@ from ottla.engine import Pending, ReadLimit
 from ottla.model import IsolationLevel, ProducerIdentity, TopicId, TopicPartition, TxnMarker
 from ottla.records.reading import decode
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from tests.engine.test_engine import bytes_of
+from tests.engine.conformance import bytes_of
 from tests.support.batches import writable_batch
 from tests.support.polling import until
 

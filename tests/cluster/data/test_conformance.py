@@ -8,8 +8,7 @@ import pytest
 
 from ottla.errors import KafkaStorageError
 from tests.cluster.data.harness import OTHER, TP
-from tests.engine.test_engine import *  # noqa: F403
-from tests.engine.test_engine import Engine
+from tests.engine.conformance import Engine, EngineConformance
 from tests.support.polling import until
 
 
@@ -26,6 +25,7 @@ def engine(cluster):
     return Engine(log, lambda: cluster.run(run()), is_durable_at_once=False)
 
 
-def test_truncation_is_reported(engine):
-    with pytest.raises(KafkaStorageError, match="final"):
-        engine.log.truncate_to(TP, 0)
+class TestClusterEngine(EngineConformance):
+    def test_truncation_is_reported(self, engine):
+        with pytest.raises(KafkaStorageError, match="final"):
+            engine.log.truncate_to(TP, 0)

@@ -10,9 +10,9 @@ import pytest
 from ottla.cluster.database import Session
 from ottla.cluster.store import ObjectStore
 from tests.behaviour.moved_time import MovedTimeLoop, Threads
+from tests.behaviour.recordings import listed, recorded_server
 from tests.behaviour.replayer import replay_all
 from tests.behaviour.scenario import areas, load_area
-from tests.behaviour.test_recordings import listed, recorded_server
 
 
 @pytest.fixture(autouse=True)

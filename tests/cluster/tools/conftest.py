@@ -4,7 +4,7 @@ import pytest
 
 from ottla.cli.json_shapes import SHAPES
 from ottla.cli.main import main
-from tests.cli.test_json_shapes import misfit
+from tests.cli.json_shapes import misfit
 
 
 @pytest.fixture

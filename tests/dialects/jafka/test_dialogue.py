@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gzip
 import struct
-import zlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
@@ -19,92 +18,39 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import PartitionRead, take_bytes
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.errors import UnsupportedForMessageFormat
-from ottla.model import ZERO_TOPIC_ID, IsolationLevel
+from ottla.model import ZERO_TOPIC_ID
 from ottla.records.reading import decode
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.support.batches import append_values
+from tests.dialects.jafka.harness import (
+    CLOSED,
+    SECONDS,
+    SETTINGS,
+    Client,
+    fetch,
+    frame,
+    kafka_append,
+    kafka_values,
+    message,
+    offsets,
+    produce,
+    text16,
+)
 from tests.support.polling import until
 from tests.support.turns import BusyClock
 
-SETTINGS = {
-    "listeners": "PLAINTEXT://127.0.0.1:0,JAFKA://127.0.0.1:0,JAFKA_HTTP://127.0.0.1:0",
-    "num.partitions": "2",
-    "ottla.jafka.flush.messages": "1",
-    "ottla.jafka.password": "plain:jafka",
-    "listener.name.jafka.socket.request.max.bytes": "100000",
-}
-SECONDS = 10.0
 SILENCE_SECONDS = 0.05
 
 HELLO = "0000000b01003610a68668656c6c6f"
 WORLD = "0000000c0100718498e8776f726c6421"
 PRODUCE_HELLO = f"0000001c 0000 0001 74 00000000 0000000f {HELLO}"
 PRODUCE_WORLD = f"0000001d 0000 0001 74 00000000 00000010 {WORLD}"
-CLOSED = None
 
 Test = Callable[[RunningBroker], Awaitable[None]]
 
 
 def plain(text: str) -> str:
     return text.replace(" ", "")
-
-
-def message(payload: bytes, *, magic: int = 1, attributes: int = 0, crc: int | None = None) -> bytes:
-    return (
-        struct.pack(">ibBI", 6 + len(payload), magic, attributes, zlib.crc32(payload) if crc is None else crc) + payload
-    )
-
-
-def text16(text: str) -> bytes:
-    return struct.pack(">h", len(text)) + text.encode()
-
-
-def frame(kind: int, body: bytes) -> bytes:
-    return struct.pack(">ih", 2 + len(body), kind) + body
-
-
-def produce(topic: str, partition: int, messages: bytes) -> bytes:
-    return frame(0, text16(topic) + struct.pack(">ii", partition, len(messages)) + messages)
-
-
-def fetch(topic: str, partition: int, offset: int, max_bytes: int = 1024) -> bytes:
-    return frame(1, text16(topic) + struct.pack(">iqi", partition, offset, max_bytes))
-
-
-def offsets(topic: str, partition: int, time_ms: int, count: int = 10) -> bytes:
-    return frame(4, text16(topic) + struct.pack(">iqi", partition, time_ms, count))
-
-
-class Client:
-    """One connection to the Jafka listener."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader = reader
-        self.writer = writer
-
-    @classmethod
-    async def connect(cls, running: RunningBroker, listener: int = 1) -> Client:
-        return cls(*await asyncio.open_connection("127.0.0.1", running.server.listeners[listener].port))
-
-    async def ask(self, request: bytes | str) -> str | None:
-        """Return the answer in hex, None when the connection was closed instead."""
-        self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
-        try:
-            size = await asyncio.wait_for(self.reader.readexactly(4), SECONDS)
-            answer = size + await asyncio.wait_for(self.reader.readexactly(int.from_bytes(size, "big")), SECONDS)
-        except (asyncio.IncompleteReadError, ConnectionError):
-            self.close()
-            return CLOSED
-        return answer.hex()
-
-    async def tell(self, request: bytes | str) -> None:
-        """Send what has no answer: that it was done shows in the answer to what is asked behind it."""
-        self.writer.write(bytes.fromhex(request) if isinstance(request, str) else request)
-        assert await self.ask(offsets("nobody", 0, -1)) == "00000006000000000000"
-
-    def close(self) -> None:
-        self.writer.close()
 
 
 async def ask(running: RunningBroker, request: bytes | str) -> str | None:
@@ -358,18 +304,6 @@ def test_a_fetch_that_waits_is_woken_by_a_jafka_client(run: Any) -> None:
 
 
 # ---- topics in Kafka's format
-
-
-def kafka_values(running: RunningBroker, topic: str, number: int) -> list[bytes]:
-    """Return the values in a partition as Kafka's clients see them."""
-    partition = running.broker.partition(topic, number)
-    start = partition.offsets().log_start_offset
-    read = partition.read(start, 1 << 20, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
-    return [record.value or b"" for record in decode(take_bytes(read), start, 1 << 40).records]
-
-
-def kafka_append(running: RunningBroker, topic: str, *values: bytes | None, key: bytes | None = b"key") -> None:
-    append_values(running.broker, topic, *values, key=key)
 
 
 def test_what_kafkas_clients_produce_is_converted_in_its_order(run: Any) -> None:

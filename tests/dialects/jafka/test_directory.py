@@ -15,7 +15,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.jafka_properties import from_jafka
 from ottla.server import Server, StartError
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.dialects.jafka.test_dialogue import Client, fetch, kafka_append, kafka_values, message, offsets, produce
+from tests.dialects.jafka.harness import Client, fetch, kafka_append, kafka_values, message, offsets, produce
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "jafka"
 NUMBERED = [b"number %03d " % number + b"x" * 100 for number in range(16)]

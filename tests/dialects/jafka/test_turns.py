@@ -15,17 +15,7 @@ from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.dialects.jafka.test_dialogue import (
-    SECONDS,
-    SETTINGS,
-    Client,
-    fetch,
-    frame,
-    message,
-    offsets,
-    produce,
-    text16,
-)
+from tests.dialects.jafka.harness import SECONDS, SETTINGS, Client, fetch, frame, message, offsets, produce, text16
 from tests.support.turns import BusyClock
 
 ROOM = {"listener.name.jafka.socket.request.max.bytes": "100000000", "ottla.jafka.file.size": "1000000000"}

@@ -10,8 +10,8 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import FrameReader, ReceiveBuffers
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.messages.produce import ProduceResponse
+from tests.dialects.kafka.conversation import TOPIC, Conversation, base_offsets, produce
 from tests.dialects.kafka.handlers.harness import Bench
-from tests.dialects.kafka.test_session import TOPIC, Conversation, base_offsets, produce
 
 
 class Scripted(Interceptor):

@@ -14,8 +14,8 @@ from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
 from ottla.storage.log.segment import SPAN_FROM_BYTES
+from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
 from tests.dialects.kafka.handlers.harness import Bench
-from tests.dialects.kafka.test_session import TOPIC, Conversation, fetch, produce
 
 VERSIONS = range(API[ApiKey.FETCH].min_version, API[ApiKey.FETCH].max_version + 1)
 FIELDS = ("replica_id", "max_wait_ms", "min_bytes", "max_bytes", "isolation_level", "session_id", "session_epoch")

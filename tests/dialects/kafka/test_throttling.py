@@ -11,8 +11,8 @@ from ottla.dialects.session import Peer
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
+from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
 from tests.dialects.kafka.handlers.harness import Bench
-from tests.dialects.kafka.test_session import TOPIC, Conversation, fetch, produce
 
 RATE, SECONDS, BURST_SECONDS = 10_000, 200, 10
 

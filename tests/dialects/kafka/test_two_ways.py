@@ -20,8 +20,8 @@ from ottla.protocol.connection import SCRATCH_BYTES
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
+from tests.dialects.kafka.conversation import Conversation
 from tests.dialects.kafka.handlers.harness import Bench
-from tests.dialects.kafka.test_session import Conversation
 from tests.storage.harness import ManualOffload
 
 TOPICS = (

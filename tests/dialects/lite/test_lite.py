@@ -17,12 +17,10 @@ from ottla.client.lite import LiteClient
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import RunningBroker, broker_in_thread, running_broker
+from tests.dialects.lite.harness import KEEP_ALIVE, LISTENERS, SECONDS, connect
 from tests.support.batches import append_values
 
-LISTENERS = {"listeners": "PLAINTEXT://127.0.0.1:0,LITE://127.0.0.1:0"}
-KEEP_ALIVE = {**LISTENERS, "ottla.lite.keep.alive": "true"}
 CLOSE = {**LISTENERS, "listener.name.lite.ottla.lite.errors": "close"}
-SECONDS = 10.0
 
 EVENTS = "0006 6576656e7473"
 FETCH_1 = f"0002 {EVENTS} 00000000 0000000000000001"
@@ -52,10 +50,6 @@ def run(request: pytest.FixtureRequest) -> Any:
 
 def append(running: RunningBroker, *values: bytes) -> None:
     append_values(running.broker, "events", *values, timestamp_ms=1000)
-
-
-async def connect(running: RunningBroker) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    return await asyncio.open_connection("127.0.0.1", running.server.listeners[1].port)
 
 
 async def ask(running: RunningBroker, text: str, *, ends: bool = False) -> str:

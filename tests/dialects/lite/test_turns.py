@@ -13,7 +13,7 @@ import uvloop
 from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.dialects.lite.test_lite import KEEP_ALIVE, SECONDS, connect
+from tests.dialects.lite.harness import KEEP_ALIVE, SECONDS, connect
 from tests.support.turns import BusyClock
 
 TOPIC = struct.pack(">H", 1) + b"t"

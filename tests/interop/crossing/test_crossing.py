@@ -34,7 +34,7 @@ from tests.interop.crossing.work import (
     write_plain,
     write_transactions,
 )
-from tests.interop.test_kafka_reads_our_files import complaints, dump
+from tests.interop.dump_tool import complaints, dump
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 

@@ -12,7 +12,7 @@ from ottla.client import Admin
 from ottla.client.admin.groups import GroupDescription
 from tests.interop.brokers import Broker
 from tests.interop.groups.members import MemberProcess, wait_for_group
-from tests.interop.groups.test_groups import PARTITIONS, SETTINGS, produce, values, wait_for_commits, wait_for_records
+from tests.interop.groups.workload import PARTITIONS, SETTINGS, produce, values, wait_for_commits, wait_for_records
 
 LIBRARIES = ("confluent-kafka:consumer", "ottla:consumer", "java:consumer")
 NEW_SETTINGS = (

@@ -15,7 +15,7 @@ from tests.interop.brokers import Broker
 from tests.interop.groups.commits import answered, check_commits_are_kept
 from tests.interop.groups.generations import check_nothing_is_assigned_twice
 from tests.interop.groups.members import WAIT_SECONDS, MemberProcess
-from tests.interop.groups.test_groups import PARTITIONS, SETTINGS, produce, wait_for_records, wait_for_share
+from tests.interop.groups.workload import PARTITIONS, SETTINGS, produce, wait_for_records, wait_for_share
 
 GROUP = "group"
 TRIOS = (

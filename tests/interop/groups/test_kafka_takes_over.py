@@ -10,8 +10,8 @@ from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, To
 from confluent_kafka.admin import AdminClient
 
 from tests.interop.brokers import Broker, KafkaBroker, OttlaBroker
+from tests.interop.dump_tool import complaints, dump
 from tests.interop.groups.members import LIBRARIES, WAIT_SECONDS, MemberProcess, share, wait_for_group
-from tests.interop.test_kafka_reads_our_files import complaints, dump
 
 CONTROLLER = "localhost:9093"
 PARTITIONS = 3

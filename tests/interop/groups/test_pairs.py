@@ -16,7 +16,7 @@ from tests.interop.brokers import Broker
 from tests.interop.groups.commits import answered, check_commits_are_kept, stored
 from tests.interop.groups.generations import check_nothing_is_assigned_twice
 from tests.interop.groups.members import MemberProcess
-from tests.interop.groups.test_groups import SETTINGS, produce, wait_for_commits, wait_for_records, wait_for_share
+from tests.interop.groups.workload import SETTINGS, produce, wait_for_commits, wait_for_records, wait_for_share
 
 PAIRS = (
     ("confluent-kafka", "franz-go"),

@@ -7,15 +7,13 @@ from contextlib import closing
 import confluent_kafka
 import pytest
 
-from tests.client.test_share_consumer import Jobs, TestOnAnyBroker
+from tests.client.share_conformance import Jobs, ShareConsumerConformance
 from tests.interop.brokers import ROOT, KafkaBroker, OttlaBroker
 from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.interop.tool_runner import ToolRunner
 from tests.support.polling import until
 from tests.support.share import ACCEPT, FLAGS, REJECT, RELEASE, Queue
 from tests.support.wire import batches_of, room_at
-
-__all__ = ["TestOnAnyBroker"]
 
 WORKERS = {"java": java(OUR_CLASS_PATH, "ShareWorker"), "franz-go": [ROOT / ".cache/interop/franz-share"]}
 
@@ -131,3 +129,7 @@ def test_a_group_continues_when_its_directory_moves(tmp_path):
             queue = asyncio.run(step(broker.address, queue, *rest))
         finally:
             broker.stop()
+
+
+class TestOnKafka(ShareConsumerConformance):
+    pass

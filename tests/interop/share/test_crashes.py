@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from ottla.client.sync import Admin, Consumer
-from tests.client.test_share_consumer import Jobs
+from tests.client.share_conformance import Jobs
 from tests.interop.brokers import ROOT
 from tests.interop.share.worker import note
 from tests.support.polling import wait_until

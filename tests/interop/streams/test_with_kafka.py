@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 from ottla.client import sync
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
+from tests.interop.crossing.running import run
 from tests.interop.tool_runner import ToolRunner
-from tests.interop.transactions.test_with_kafka import run
 from tests.support.ports import find_free_port
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle, subtopology, topology
 from tests.support.transactions import retrying

@@ -1,11 +1,11 @@
 """Unfinished transactions move between Kafka and Ottla, and Kafka's tool manages Ottla's."""
 
-import asyncio
 from contextlib import ExitStack, closing
 
 from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
 from tests.interop.crossing.brokers import CrossedKafka, CrossedOttla
+from tests.interop.crossing.running import run
 from tests.interop.tool_runner import ToolRunner
 from tests.support.ports import find_free_port
 from tests.support.transactions import (
@@ -14,19 +14,8 @@ from tests.support.transactions import (
     WireProducer,
     check,
     committed,
-    find_coordinators,
     retrying,
 )
-from tests.support.wire import room_at
-
-
-def run(broker, work, *arguments):
-    async def connected():
-        async with room_at(broker.address) as room:
-            await retrying(find_coordinators, room)
-            return await work(room, *arguments)
-
-    return asyncio.run(connected())
 
 
 async def block_markers(room, producer):

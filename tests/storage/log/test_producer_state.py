@@ -46,19 +46,16 @@ def append_step(log: PartitionLog, step: dict[str, Any], leader_epoch: int) -> N
     assert log.last_stable_offset == step["lastStableOffset"], step
 
 
-def is_verified(case: dict[str, Any]) -> bool:
-    """The log's own verification of transactions belongs to the coordinator, which is not there yet."""
-    return "verification on" in case["note"]
-
-
 @pytest.mark.parametrize(
     "case",
-    [case for case in golden_lines("sequences") if not is_verified(case)],
+    list(golden_lines("sequences")),
     ids=lambda case: f"{case['id']} {case['note']}",
 )
 def test_sequence_of_appends_agrees_with_kafka(tmp_path: Path, case: dict[str, Any]) -> None:
     log = open_log(tmp_path / "t-0")
     for step in case["steps"]:
+        if "verification on" in case["note"] and step["verdict"] == "INVALID_TXN_STATE":
+            continue  # rejected before the log: tests/broker/transactions/test_golden_verification.py
         append_step(log, step, case["leaderEpoch"])
 
     end = case["end"]

@@ -32,11 +32,6 @@ for _case in golden_lines("verdicts"):
         CASES.setdefault(_case["group"], []).append(_case)
 
 
-def is_verified(case: dict[str, Any]) -> bool:
-    """The log's own verification of transactions belongs to the coordinator, which is not there yet."""
-    return bool(case.get("transactionVerification"))
-
-
 @pytest.mark.parametrize("group", sorted(CASES))
 def test_log_answers_as_kafka_does(tmp_path: Path, group: str) -> None:
     appended = 0
@@ -53,8 +48,8 @@ def test_log_answers_as_kafka_does(tmp_path: Path, group: str) -> None:
             )
         except KafkaError:
             continue
-        if is_verified(case):
-            continue
+        if case.get("transactionVerification") and case["verdict"] == "INVALID_TXN_STATE":
+            continue  # rejected before the log: tests/broker/transactions/test_golden_verification.py
         log = open_log(tmp_path / str(number), config, point=AT_1000)
         try:
             ticket = log.append(

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import gzip
-import hashlib
-import json
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,49 +11,22 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
-from ottla.model import TopicId, TopicPartition, parse_uuid
+from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import ManualClock
 from tests.storage.harness import GOLDEN, make_manager, take_bytes
-
-CASES = (
-    "compacted",
-    "groups",
-    "metadata",
-    "multi-dir",
-    "older",
-    "plain",
-    "timestamps",
-    "torn",
-    "transactions",
-    "two-nodes",
-    "unclean",
-    "upgrade-levels-3.9-iv0",
-    "upgrade-levels-4.0-iv3",
+from tests.storage.logdir.golden import (
+    ADOPTED,
+    CASES,
+    digest,
+    expectation,
+    log_directories,
+    partitions_of,
 )
-ADOPTED = {("torn", TopicPartition("compacted-later", 0))}
-"""Its `partition.metadata` was deleted: Kafka puts the records aside and begins anew, we keep them."""
+
 CUT_TIME_INDEX = ("torn", TopicPartition("gz", 0))
 """Its time index was cut to 5 bytes: Kafka then looks for some times in the wrong segment and finds nothing."""
-LONG_VALUE_BYTES = 160
-
-
-def expectation(case: str) -> dict[str, Any]:
-    with gzip.open(GOLDEN / "directories" / f"{case}.json.gz", "rt") as file:
-        found: dict[str, Any] = json.load(file)
-    return found
-
-
-def partitions_of(expected: dict[str, Any]) -> Iterator[tuple[TopicPartition, TopicId, dict[str, Any]]]:
-    for topic, facts in expected["topics"].items():
-        for number, partition in facts["partitions"].items():
-            yield TopicPartition(topic, int(number)), TopicId(parse_uuid(facts["id"])), partition
-
-
-def log_directories(directory: Path) -> list[Path]:
-    """The log directories of a case's broker; the other node's is no business of ours."""
-    return sorted(path for path in directory.glob("kafka-logs*") if not path.name.endswith("-controller"))
 
 
 def manager_for(directories: list[Path], expected: dict[str, Any]) -> LogManager:
@@ -148,12 +117,6 @@ def test_records_are_those_that_a_consumer_got(opened: tuple[str, LogManager, li
             if record.offset >= facts["log_start_offset"]
         ]
         assert found == [describe_record(row) for row in facts["records"]], partition
-
-
-def digest(value: bytes | None) -> str | None:
-    if value is None:
-        return None
-    return hashlib.sha256(value).hexdigest() if len(value) > LONG_VALUE_BYTES else value.hex()
 
 
 def describe_record(row: dict[str, Any]) -> tuple[int, int, bytes | None, str | None]:

@@ -13,7 +13,7 @@ from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest
 from ottla.records.batch import BATCH_LENGTH_AT, MAGIC_AT
 from ottla.records.compression import Codec
 from ottla.testing.cluster import running_broker
-from tests.dialects.kafka import test_session
+from tests.dialects.kafka import conversation
 from tests.dialects.kafka.handlers.harness import Bench
 from tests.storage.harness import ManualOffload
 from tests.support.batches import batch
@@ -164,12 +164,12 @@ async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: Roo
 def test_a_record_is_flushed_and_visible_before_it_is_acknowledged(tmp_path, acks):
     disk = ManualOffload()
     bench = Bench(tmp_path, disk)
-    bench.controller.create_topics([NewTopic(test_session.TOPIC, 1, 1)])
-    talk = test_session.Conversation(bench)
+    bench.controller.create_topics([NewTopic(conversation.TOPIC, 1, 1)])
+    talk = conversation.Conversation(bench)
 
-    talk.send(talk.frame(ApiKey.PRODUCE, 9, test_session.produce(acks=acks)))
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, conversation.produce(acks=acks)))
     assert talk.answers() == []
 
     disk.run_all()
-    assert test_session.base_offsets(talk.answers()) == [0]
-    assert bench.broker.partition(test_session.TOPIC, 0).offsets().high_watermark == 1
+    assert conversation.base_offsets(talk.answers()) == [0]
+    assert bench.broker.partition(conversation.TOPIC, 0).offsets().high_watermark == 1

@@ -5,7 +5,7 @@ from pathlib import Path
 from benchmarks.chart import CPU_TITLE, cpu_ratios, draw
 from benchmarks.report import format_table
 
-PAGE = Path(__file__).parents[2] / "docs/performance.md"
+PAGE = Path(__file__).parents[1] / "docs/performance.md"
 
 
 def table(row, title=CPU_TITLE):

@@ -1,0 +1,18 @@
+"""Data directories written by Kafka, and what Kafka reported for them."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from tests.storage.harness import GOLDEN
+
+DIRECTORIES = GOLDEN / "directories"
+
+
+def expectation(case: str) -> Mapping[str, Any]:
+    with gzip.open(DIRECTORIES / f"{case}.json.gz", "rt") as file:
+        found: Mapping[str, Any] = json.load(file)
+    return found

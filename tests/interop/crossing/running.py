@@ -1,0 +1,15 @@
+"""Send requests to a broker process once its coordinators are ready."""
+
+import asyncio
+
+from tests.support.transactions import find_coordinators, retrying
+from tests.support.wire import room_at
+
+
+def run(broker, work, *arguments):
+    async def connected():
+        async with room_at(broker.address) as room:
+            await retrying(find_coordinators, room)
+            return await work(room, *arguments)
+
+    return asyncio.run(connected())
