@@ -90,3 +90,10 @@ def kafka_values(running: RunningBroker, topic: str, number: int) -> list[bytes]
 
 def kafka_append(running: RunningBroker, topic: str, *values: bytes | None, key: bytes | None = b"key") -> None:
     append_values(running.broker, topic, *values, key=key)
+
+
+async def ask(running: RunningBroker, request: bytes | str) -> str | None:
+    client = await Client.connect(running)
+    answer = await client.ask(request)
+    client.close()
+    return answer

@@ -27,6 +27,7 @@ from tests.dialects.jafka.harness import (
     SECONDS,
     SETTINGS,
     Client,
+    ask,
     fetch,
     frame,
     kafka_append,
@@ -51,13 +52,6 @@ Test = Callable[[RunningBroker], Awaitable[None]]
 
 def plain(text: str) -> str:
     return text.replace(" ", "")
-
-
-async def ask(running: RunningBroker, request: bytes | str) -> str | None:
-    client = await Client.connect(running)
-    answer = await client.ask(request)
-    client.close()
-    return answer
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
