@@ -7,15 +7,16 @@ import pytest
 
 from tests.released.snapshot import (
     COMMIT_LOG_VALUES,
-    KEEP_FOREVER,
     RELEASES,
+    SETTINGS,
     contents,
     facts_of,
     flags,
     ottla,
     parameters,
+    without_new_fields,
 )
-from tests.support.process import started
+from tests.support.web import serve_with_http
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -74,8 +75,9 @@ def test_commands_keep_their_flags(release):
 
 @pytest.mark.parametrize("stop", ["clean", "killed"])
 def test_data_directories_open_intact(release, data, stop):
-    with started(data / stop, *KEEP_FOREVER) as broker:
-        assert contents(broker.address) == facts_of(release)["stored"][stop]
+    recorded = facts_of(release)["stored"][stop]
+    with serve_with_http(data / stop, settings=SETTINGS) as broker:
+        assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
 def test_commit_log_files_read_the_same(data):
