@@ -16,7 +16,7 @@ class Proxy:
         self.requests, self.responses = threading.Event(), threading.Event()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
-        self._sockets = set()
+        self._sockets, self._silent = set(), set()
         self.restore()
 
     def __enter__(self):
@@ -38,6 +38,10 @@ class Proxy:
         for connection in list(self._sockets):
             _shut_down(connection)
 
+    def silence_connections(self):
+        """Discard the bytes of all current connections from now on, as a firewall does that has forgotten them."""
+        self._silent = set(self._sockets)
+
     def restore(self):
         self.is_down = False
         self.requests.set()
@@ -52,20 +56,20 @@ class Proxy:
         with client, suppress(OSError), socket.create_connection(("127.0.0.1", self.target_port)) as server:
             self._sockets.update((client, server))
             if not self.is_down:
-                back = threading.Thread(target=_forward, args=(server, client, self.responses), daemon=True)
+                back = threading.Thread(target=self._forward, args=(server, client, self.responses), daemon=True)
                 back.start()
-                _forward(client, server, self.requests)
+                self._forward(client, server, self.requests)
                 back.join()
             self._sockets.difference_update((client, server))
 
-
-def _forward(source, target, is_open):
-    with suppress(OSError):
-        target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(1 << 18):
-            is_open.wait()
-            target.sendall(data)
-    _shut_down(target)
+    def _forward(self, source, target, is_open):
+        with suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 18):
+                is_open.wait()
+                if source not in self._silent:
+                    target.sendall(data)
+        _shut_down(target)
 
 
 def _shut_down(connection):

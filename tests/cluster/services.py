@@ -99,6 +99,13 @@ class Postgres(Service):
         self.sql(f"create database {name}")
         return f"postgresql://ottla@127.0.0.1:{self.port}/{name}"
 
+    def copy_database(self, url):
+        """Restore a dump into a new database, and return its URL."""
+        copy = self.create_database()
+        self._run(_program("pg_dump"), "-f", "dump.sql", url)
+        self._run(_program("psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-f", "dump.sql", copy)
+        return copy
+
     def drop_database(self, url):
         self.sql(f"drop database {url.rpartition('/')[2]} with (force)")
 
@@ -110,6 +117,29 @@ class Postgres(Service):
 
     def promote(self):
         assert self.sql("select pg_promote()") == "t"
+
+
+class PgBouncer(Service):
+    """A pooler in front of all databases of a server, with default settings apart from its mode."""
+
+    user = Postgres.user
+
+    def __init__(self, postgres, mode):
+        super().__init__()
+        (self.port,) = free_ports(1)
+        self._target_port, self._mode = postgres.port, mode
+
+    def start(self):
+        (self.directory / "pgbouncer.ini").write_text(
+            f"[databases]\n* = host=127.0.0.1 port={self._target_port} user=ottla\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            f"auth_type = any\npool_mode = {self._mode}\n"
+        )
+        program = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
+        self._launch([program, "pgbouncer.ini"], lambda: "process up" in (self.directory / "log").read_text())
+
+    def route(self, url):
+        return url.replace(f":{self._target_port}/", f":{self.port}/")
 
 
 class SeaweedFS(Service):

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from ottla.cluster.database import Database
-from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject
+from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject, StoreError
 from ottla.cluster.services import MARKER_KEY, open_services
 from ottla.cluster.store import ObjectStore
 from tests.cluster.services import SECRET_KEY
@@ -110,6 +110,24 @@ def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(database_url, s
     asyncio.run(scenario())
 
 
+def test_an_unmounted_folder_is_an_outage_and_not_an_empty_store(database_url, tmp_path):
+    mount_point = tmp_path / "store"
+    mount_point.mkdir()
+
+    async def scenario():
+        store = (await open_services(database_url, mount_point.as_uri())).store
+        await store.put("a/1", b"kept")
+        share = mount_point.rename(tmp_path / "share")
+        mount_point.mkdir()
+        for request in (store.put("a/2", b""), store.get("a/1"), store.delete(["a/1"]), anext(store.list("a"))):
+            with pytest.raises(StoreError, match="is the share mounted"):
+                await request
+        share.rename(mount_point)  # fails unless the mount point is still empty
+        assert await store.get("a/1") == b"kept"
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("is_folder", [False, True])
 def test_buckets_and_folders_behave_alike(store_url, tmp_path, is_folder):
     url = tmp_path.as_uri() if is_folder else store_url
@@ -125,9 +143,11 @@ def test_buckets_and_folders_behave_alike(store_url, tmp_path, is_folder):
         await store.put_if_absent("a/small", b"second")
         assert await store.get("a/small") == b"first"
         assert await store.get_range("a/large", (12 << 20) - 3, 3) == b"bab"
-        with pytest.raises(CorruptData):
-            await store.get_range("a/small", 2, 10)
-        await store.delete(["a/absent", "a/large"])
+        await store.put("a/empty", b"")
+        for key, position in [("a/small", 2), ("a/small", 5), ("a/small", 99), ("a/empty", 0)]:
+            with pytest.raises(CorruptData):
+                await store.get_range(key, position, 10)
+        await store.delete(["a/absent", "a/large", "a/empty"])
         with pytest.raises(MissingObject):
             await store.get_range("a/large", 0, 1)
         assert await keys(url) == ["a/small"]

@@ -3,39 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-import re
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Final, TypeAlias
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from typing import Final, NamedTuple
 
 import asyncpg
 
+from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error, have_own_sessions
+from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
 
-Connection: TypeAlias = asyncpg.Connection
+__all__ = ["Connection", "Database", "Failure", "Session"]
 
 TIMEOUT_SECONDS: Final = 10.0
-CONNECT_SECONDS: Final = 5.0
+IDLE_SECONDS: Final = 1.0
+"""A connection that was unused for this long is tested first, because a firewall may have dropped it silently."""
+PING_SECONDS: Final = 2.0
+_RETRIED_WITHIN_SECONDS: Final = 5.0
 
-_SERVER_SETTINGS: Final = {
-    "application_name": "ottla",
-    "search_path": "ottla",
-    # Durability and fencing depend on these three, whatever the server's defaults are.
-    "synchronous_commit": "on",
-    "client_min_messages": "warning",
-    "default_transaction_isolation": "read committed",
-    # A paused broker must release its lease row, or it could not be fenced.
-    "idle_in_transaction_session_timeout": "5s",
-    # Abandoned statements must not pile up behind a commit that waits for a standby.
-    "lock_timeout": "8s",
-}
-_HOST: Final = r"(?:\[[\w:.%]+\]|[\w.%-]*)(?::\d{1,5})?"
-_URL: Final = rf"postgres(?:ql)?://(?:[^@/?#]*@)?(?P<address>{_HOST}(?:,{_HOST})*(?:/[\w.%$+-]*)?)(?:\?[^@#]*)?"
-_INVALID_URL: Final = (
-    "ottla.cluster.database is not a valid URL; expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with special "
-    "characters percent-encoded"
-)
-_FAILURES: Final = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+
+class Failure(NamedTuple):
+    """The latest of a session's consecutive failures."""
+
+    message: str
+    could_connect: bool
+    is_repeated: bool
+    occurred_at: float
 
 
 class Database:
@@ -43,15 +38,15 @@ class Database:
 
     def __init__(self, url: str) -> None:
         """Raises `ClusterError` for a malformed URL."""
-        match = re.fullmatch(_URL, url)
-        if match is None:
-            raise ClusterError(_INVALID_URL)
+        parsed = parse_database_url(url)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
-        self.name = f"postgresql://{match['address']}"
+        self.name = parsed.name
         """The URL without credentials and parameters."""
-        self._url = url
-        self._connections: set[Connection] = set()
+        self.sessions: set[Session] = set()
+        """Those that have been used and not closed."""
+        self._connector = Connector(parsed)
+        self._host = self._connector.current_host
 
     def session(self) -> Session:
         """Return a new session, which connects on first use."""
@@ -59,22 +54,31 @@ class Database:
 
     async def connect(self) -> Connection:
         """Open a connection for a session. Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
-        try:
-            connection = await asyncpg.connect(
-                self._url, timeout=CONNECT_SECONDS, server_settings=_SERVER_SETTINGS, target_session_attrs="primary"
-            )
-        except _FAILURES as error:
-            raise DatabaseError(f"cannot connect to {self.name}: {_describe(error)}") from None
-        except (ValueError, OverflowError, IndexError):  # their messages quote parts of the URL
-            raise ClusterError(_INVALID_URL) from None
-        self._connections.add(connection)
-        connection.add_termination_listener(self._connections.discard)
+        connection = await self._connector.connect()
+        if self._host != self._connector.current_host:
+            self._host = self._connector.current_host
+            for session in self.sessions:  # or each would wait for its own timeout
+                session.interrupt("another host has become the primary")
         return connection
+
+    async def check_pooling(self) -> None:
+        """Raise `ClusterError` if a pooler would run commits without their connection's settings."""
+        with closing(self.session()) as one, closing(self.session()) as other:
+            async with one.use() as first, other.use() as second:
+                if not await have_own_sessions(first, second):
+                    raise ClusterError(
+                        f"{self.name} is a pooler in transaction or statement mode, which loses the settings that make "
+                        "commits durable; use pool_mode=session, or connect to PostgreSQL directly"
+                    )
+
+    def failures(self) -> list[Failure]:
+        """Return the failures of the sessions that keep retrying without success."""
+        return [failure for session in self.sessions if (failure := session.lasting_failure) is not None]
 
     def close(self) -> None:
         """Close the connections of all sessions."""
-        while self._connections:
-            self._connections.pop().terminate()
+        for session in list(self.sessions):
+            session.close()
 
 
 class Session:
@@ -89,6 +93,16 @@ class Session:
         self._connection: Connection | None = None
         self._lock = asyncio.Lock()
         self._problem: str | None = None
+        self._failure: Failure | None = None
+        self._used_at = -math.inf
+
+    @property
+    def lasting_failure(self) -> Failure | None:
+        failure = self._failure
+        if failure is None or not failure.is_repeated:
+            return None
+        is_retried = self._lock.locked() or time.monotonic() - failure.occurred_at < _RETRIED_WITHIN_SECONDS
+        return failure if is_retried else None
 
     @asynccontextmanager
     async def use(self, timeout: float = TIMEOUT_SECONDS) -> AsyncIterator[Connection]:
@@ -99,21 +113,15 @@ class Session:
                 it does for a commit that was not replicated. The outcome of writes is then unknown.
         """
         async with self._lock:
-            if self._connection is None or self._connection.is_closed():
-                self._connection = await self._database.connect()
-                self._connection.add_log_listener(self._on_warning)
-            self._problem = None
-            timer = asyncio.get_running_loop().call_later(timeout, self._on_timeout, timeout)
+            connection = None
             try:
-                yield self._connection
-                self._raise_problem()
-            except BaseException as error:
-                self.close()
-                if isinstance(error, _FAILURES):
-                    self._raise_problem(_describe(error))
+                connection = await self._live_connection()
+                with self._guard(connection, timeout):
+                    yield connection
+            except DatabaseError as error:
+                self._failure = Failure(str(error), connection is not None, self._failure is not None, time.monotonic())
                 raise
-            finally:
-                timer.cancel()
+            self._failure, self._used_at = None, time.monotonic()
 
     @asynccontextmanager
     async def transaction(
@@ -125,8 +133,47 @@ class Session:
             yield connection
             await connection.execute("commit")
 
+    def interrupt(self, reason: str) -> None:
+        """Close the connection, and fail the block that is using it."""
+        self._problem = reason
+        self._disconnect()
+
     def close(self) -> None:
         """Close the connection, which rolls back an open transaction."""
+        self._database.sessions.discard(self)
+        self._disconnect()
+
+    async def _live_connection(self) -> Connection:
+        if self._connection is not None and time.monotonic() - self._used_at >= IDLE_SECONDS:
+            with suppress(DatabaseError), self._guard(self._connection, PING_SECONDS):
+                await self._connection.execute("select")
+        if self._connection is None or self._connection.is_closed():
+            self._database.sessions.add(self)
+            self._connection = await self._database.connect()
+            with self._guard(self._connection, PING_SECONDS):  # the server may have closed it already
+                self._connection.add_log_listener(self._on_warning)
+        return self._connection
+
+    @contextmanager
+    def _guard(self, connection: Connection, timeout: float) -> Iterator[None]:
+        self._problem = None
+        timer = asyncio.get_running_loop().call_later(timeout, self.interrupt, f"no response within {timeout:g} s")
+        try:
+            yield
+            self._raise_problem()
+        except BaseException as error:
+            was_closed = connection.is_closed()
+            self._disconnect()
+            if isinstance(error, DRIVER_ERRORS):
+                self._raise_problem(describe_error(error))
+            # asyncpg raises arbitrary errors if the connection closes between two steps of a query.
+            if was_closed and isinstance(error, Exception) and not isinstance(error, ClusterError):
+                self._raise_problem("the connection was closed")
+            raise
+        finally:
+            timer.cancel()
+
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.terminate()
@@ -138,15 +185,3 @@ class Session:
     def _on_warning(self, connection: Connection, message: asyncpg.PostgresLogMessage) -> None:
         if connection is self._connection:
             self._problem = message.message
-
-    def _on_timeout(self, timeout: float) -> None:
-        self._problem = f"no response within {timeout:g} s"
-        self.close()
-
-
-def _describe(error: BaseException) -> str:
-    if isinstance(error, TimeoutError):
-        return "timed out"
-    if isinstance(error, ConnectionRefusedError):
-        return "connection refused"
-    return str(error).partition("\n")[0] or type(error).__name__

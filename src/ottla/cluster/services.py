@@ -57,6 +57,7 @@ async def open_services(
     database, store = Database(database_url), ObjectStore(store_url)
     session = database.session()
     try:
+        await database.check_pooling()
         services = await _find(session, database, store)
         if services is None or services.state == CREATING:
             if create_as is None:
@@ -67,6 +68,7 @@ async def open_services(
         await migrate(session)
     finally:
         session.close()
+    store.require_marker(MARKER_KEY, _marker(services))
     return services
 
 

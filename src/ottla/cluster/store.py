@@ -6,8 +6,8 @@ import asyncio
 import os
 import re
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from time import perf_counter
@@ -31,6 +31,7 @@ _REASONS: Final = {
     "NoSuchBucket": "the bucket does not exist",
     "InvalidAccessKeyId": "the access key is unknown; check AWS_ACCESS_KEY_ID",
     "SignatureDoesNotMatch": "the secret key is wrong; check AWS_SECRET_ACCESS_KEY",
+    "ExpiredToken": "the credentials have expired",
     "AccessDenied": "access denied; the credentials must allow reading, writing, listing and deleting",
     "latest/api/token": "found no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     "redirect without LOCATION": "the bucket is in another region; check AWS_REGION",
@@ -40,6 +41,7 @@ _REASONS: Final = {
     "TimedOut": "timed out",
 }
 """Fragments of obstore's messages. These are never shown whole, because S3 echoes keys and tokens in its errors."""
+_BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
 
 
 class StoredObject(NamedTuple):
@@ -55,6 +57,8 @@ class ObjectStore:
         self.on_upload: Callable[[float], None] = lambda seconds: None
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
+        self.failure_count = 0
+        self._marker: tuple[Path, bytes] | None = None
         self._folder: Path | None = None
         self._store: LocalStore | S3Store
         if url.startswith("file:///"):
@@ -72,31 +76,43 @@ class ObjectStore:
                 "in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             )
 
+    def require_marker(self, key: str, content: bytes) -> None:
+        """Fail a folder's requests while it lacks this object: a bare mount point accepts files and then hides them."""
+        if self._folder is not None:
+            self._marker = self._folder / key, content
+
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
         """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
         started_at = perf_counter()
-        with self._request("put", key):
+        async with self._request("put", key):
             is_stream = not isinstance(data, bytes)
             await self._store.put_async(key, data, use_multipart=is_stream, chunk_size=PART_BYTES, max_concurrency=2)
             await self._sync(key)
         self.on_upload(perf_counter() - started_at)
 
+    async def replace(self, key: str, data: bytes) -> None:
+        """Store a small object that holds no records, and may therefore change."""
+        async with self._request("put", key):
+            await self._store.put_async(key, data)
+            await self._sync(key)
+
     async def put_if_absent(self, key: str, data: bytes) -> None:
         """Store an object unless its key exists."""
-        with self._request("put", key), suppress(AlreadyExistsError):
-            await self._store.put_async(key, data, mode="create")
-            await self._sync(key)
+        async with self._request("put", key):
+            with suppress(AlreadyExistsError):
+                await self._store.put_async(key, data, mode="create")
+                await self._sync(key)
 
     async def get(self, key: str) -> bytes:
         """Return a whole object. Raises `MissingObject`."""
-        with self._request("get", key):
+        async with self._request("get", key):
             return bytes(await (await self._store.get_async(key)).bytes_async())
 
     async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
         """Return part of an object. Raises `MissingObject`, or `CorruptData` if the object is too short."""
         if not size_bytes:
             return memoryview(b"")
-        with self._request("get", key):
+        async with self._request("get", key):
             data = memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
         if len(data) != size_bytes:
             raise CorruptData(f"{self.name}/{key} has {position + len(data)} bytes (expected {position + size_bytes})")
@@ -104,7 +120,7 @@ class ObjectStore:
 
     async def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
         """Yield the objects below a directory-like prefix, a page at a time."""
-        with self._request("list", prefix):
+        async with self._request("list", prefix):
             async for page in self._store.list(prefix, chunk_size=1000):
                 yield [StoredObject(found["path"], found["size"]) for found in page]
 
@@ -112,22 +128,36 @@ class ObjectStore:
         """Delete objects. Missing ones are ignored."""
         # A folder stops at the first missing file.
         for batch in [keys] if self._folder is None and keys else [[key] for key in keys]:
-            with suppress(MissingObject), self._request("delete", batch[0]):
-                await self._store.delete_async(batch)
+            with suppress(MissingObject):
+                async with self._request("delete", batch[0]):
+                    await self._store.delete_async(batch)
 
     async def _sync(self, key: str) -> None:
         if self._folder is not None:  # obstore does not sync the files that it writes
-            await asyncio.to_thread(_sync_path, self._folder, Path(key))
+            await asyncio.to_thread(_sync_path, self._folder, Path(key), self._marker)
 
-    @contextmanager
-    def _request(self, operation: str, key: str) -> Iterator[None]:
+    async def _check_mounted(self) -> None:
+        if self._marker is not None:
+            await asyncio.to_thread(_check_marker, *self._marker)
+
+    @asynccontextmanager
+    async def _request(self, operation: str, key: str) -> AsyncIterator[None]:
         self.requests[operation] += 1
         try:
-            yield
+            if operation != "get":
+                await self._check_mounted()
+            try:
+                yield
+            except FileNotFoundError:
+                await self._check_mounted()
+                raise
         except (BaseError, OSError) as error:
             text = str(error)
             if isinstance(error, FileNotFoundError) and operation in ("get", "delete") and "NoSuchBucket" not in text:
                 raise MissingObject(f"{self.name}/{key} does not exist") from None
+            if operation == "get" and _BEYOND_END.search(text):
+                raise CorruptData(f"{self.name}/{key} is empty or truncated") from None
+            self.failure_count += 1
             reason = _describe(text) if self._folder is None else text.partition("\n")[0]
             raise StoreError(f"cannot {operation} objects in {self.name}: {reason}") from None
 
@@ -165,7 +195,16 @@ def _describe(message: str) -> str:
     return f"the server responded with {found[1]}" if found else "the connection failed"
 
 
-def _sync_path(folder: Path, key: Path) -> None:
+def _check_marker(path: Path, content: bytes) -> None:
+    with suppress(FileNotFoundError):
+        if path.read_bytes() == content:
+            return
+    raise OSError(f"the folder lacks this cluster's {path.name}; is the share mounted?")
+
+
+def _sync_path(folder: Path, key: Path, marker: tuple[Path, bytes] | None) -> None:
+    if marker is not None:  # if the share was mounted after the write, the sync will not find the file
+        _check_marker(*marker)
     filesystem = LocalFileSystem()
     filesystem.sync_file(str(folder / key))
     for parent in key.parents:

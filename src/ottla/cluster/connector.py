@@ -1,0 +1,123 @@
+"""Finds the primary among a database's hosts, and gives each connection the settings that durability depends on."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, TypeAlias
+from uuid import uuid4
+
+import asyncpg
+
+from ottla.cluster.database_url import INVALID_URL, DatabaseUrl
+from ottla.cluster.errors import ClusterError, DatabaseError
+
+Connection: TypeAlias = asyncpg.Connection
+
+NEXT_HOST_SECONDS: Final = 1.0
+"""How long a host may be silent before the next one is tried as well."""
+DRIVER_ERRORS: Final = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+
+_SETTINGS: Final = {
+    "search_path": "ottla",
+    # Durability and fencing depend on these three, whatever the defaults of the server, the role or the URL are.
+    "synchronous_commit": "on",
+    "client_min_messages": "warning",
+    "default_transaction_isolation": "read committed",
+    # A paused broker must release its lease row, or it could not be fenced.
+    "idle_in_transaction_session_timeout": "5s",
+    # Abandoned statements must not pile up behind a commit that waits for a standby.
+    "lock_timeout": "8s",
+    # Sessions have their own timeouts.
+    "statement_timeout": "0",
+    # Connections that were abandoned in a network failure must not use up the server's slots for hours.
+    "tcp_keepalives_idle": "30",
+    "tcp_keepalives_interval": "10",
+    "tcp_keepalives_count": "3",
+}
+_SET_UP: Final = "".join(f"set {name} = '{value}';" for name, value in _SETTINGS.items())
+"""Statements, because a pooler rejects or silently drops startup parameters."""
+_IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
+
+
+class Connector:
+    """Opens connections, starting with the host that last gave one."""
+
+    def __init__(self, url: DatabaseUrl) -> None:
+        self.current_host = 0
+        self._url = url
+
+    async def connect(self) -> Connection:
+        """Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
+        untried = sorted(range(len(self._url.host_urls)), key=lambda host: host != self.current_host)
+        attempts: dict[asyncio.Task[Connection], int] = {}
+        reasons: dict[int, str] = {}
+        try:
+            while untried or attempts:
+                if untried:
+                    host = untried.pop(0)
+                    attempts[asyncio.create_task(self._connect_to(host))] = host
+                done, _ = await asyncio.wait(attempts, timeout=NEXT_HOST_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                for attempt in done:
+                    host = attempts.pop(attempt)
+                    try:
+                        connection = attempt.result()
+                    except DatabaseError as error:
+                        reasons[host] = str(error)
+                    else:
+                        self.current_host = host
+                        return connection
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+                attempt.add_done_callback(_discard)
+        raise DatabaseError(f"cannot connect to {self._url.name}: {'; '.join(reasons[one] for one in sorted(reasons))}")
+
+    async def _connect_to(self, host: int) -> Connection:
+        try:
+            async with asyncio.timeout(self._url.connect_seconds):
+                connection = await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
+                try:
+                    await self._set_up(connection)
+                except BaseException:
+                    connection.terminate()
+                    raise
+                return connection
+        except DRIVER_ERRORS as error:
+            raise DatabaseError(describe_error(error)) from None
+        except (ValueError, OverflowError, IndexError):  # their messages quote parts of the URL
+            raise ClusterError(INVALID_URL) from None
+        except AttributeError:  # raised inside asyncpg
+            raise DatabaseError("the connection was closed") from None
+
+    async def _set_up(self, connection: Connection) -> None:
+        await connection.execute(_SET_UP)
+        # A read-only role can still inspect a cluster, but a host that was made read-only must yield to the others.
+        is_alone = len(self._url.host_urls) == 1
+        if await _holds(connection, "pg_is_in_recovery()" if is_alone else _IS_READ_ONLY):
+            raise DatabaseError("the server is not the primary")
+
+
+async def have_own_sessions(first: Connection, second: Connection) -> bool:
+    """Return False if a pooler shares server sessions between connections, or moves a connection between them."""
+    mark = uuid4().hex
+    has_mark = f"current_setting('ottla.mark', true) = '{mark}'"
+    await first.execute(f"set ottla.mark = '{mark}'")
+    return await _holds(first, has_mark) and not await _holds(second, has_mark) and await _holds(first, has_mark)
+
+
+def describe_error(error: BaseException) -> str:
+    if isinstance(error, TimeoutError):
+        return "timed out"
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused"
+    return str(error).partition("\n")[0] or type(error).__name__
+
+
+async def _holds(connection: Connection, condition: str) -> bool:
+    """Evaluate a condition without a prepared statement, so that it works through any pooler."""
+    return bool(await connection.execute(f"select where {condition}") == "SELECT 1")
+
+
+def _discard(attempt: asyncio.Task[Connection]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().terminate()

@@ -1,0 +1,116 @@
+"""Translates a libpq connection URL for asyncpg, which would send the parameters that it lacks to the server."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from typing import Final, NamedTuple
+from urllib.parse import parse_qsl, quote, urlencode
+
+from ottla.cluster.errors import ClusterError
+
+CONNECT_SECONDS: Final = 5.0
+INVALID_URL: Final = (
+    "ottla.cluster.database is not a valid URL; expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with special "
+    "characters percent-encoded"
+)
+
+_HOST: Final = r"(?:\[[\w:.%]+\]|[\w.%-]*)(?::\d{1,5})?"
+_URL: Final = (
+    rf"postgres(?:ql)?://(?P<login>[^@/?#]*@)?(?P<hosts>{_HOST}(?:,{_HOST})*)(?P<path>/[\w.%$+-]*)?"
+    r"(?:\?(?P<query>[^@#]*))?"
+)
+_WITHOUT_EFFECT: Final = (
+    # Sessions detect dead connections themselves.
+    "keepalives",
+    "keepalives_idle",
+    "keepalives_interval",
+    "keepalives_count",
+    "tcp_user_timeout",
+    # Only the primary is of use.
+    "load_balance_hosts",
+    "target_session_attrs",
+    # asyncpg offers no choice.
+    "client_encoding",
+    "gssdelegation",
+    "sslcompression",
+    "sslsni",
+)
+_SUPPORTED_VALUES: Final = {
+    "channel_binding": ("disable", "prefer"),
+    "gssencmode": ("disable", "prefer"),
+    "sslcertmode": ("allow",),
+    "requiressl": ("0",),
+    "require_auth": (),
+    "requirepeer": (),
+    "sslcrldir": (),
+}
+"""Other values demand a protection that asyncpg cannot give, so they must not be ignored."""
+
+
+class DatabaseUrl(NamedTuple):
+    """`name` has no credentials or parameters. `host_urls` has a complete URL for each host."""
+
+    name: str
+    host_urls: tuple[str, ...]
+    connect_seconds: float
+
+
+def parse_database_url(url: str) -> DatabaseUrl:
+    """Raises `ClusterError` for a malformed URL or an unsupported parameter."""
+    match = re.fullmatch(_URL, url)
+    if match is None:
+        raise ClusterError(INVALID_URL)
+    parts = match.groupdict("")
+    try:
+        parameters = dict(parse_qsl(parts["query"], strict_parsing=True))
+        _translate(parameters)
+        hosts = _take_hosts(parts["hosts"], parameters)
+    except ValueError:  # its message quotes the URL
+        raise ClusterError(INVALID_URL) from None
+    timeout = parameters.pop("connect_timeout", "0")
+    if not re.fullmatch(r"-?[0-9]{1,9}", timeout):
+        raise ClusterError("ottla.cluster.database: connect_timeout must be a whole number of seconds")
+    return DatabaseUrl(
+        f"postgresql://{','.join(hosts)}{parts['path']}",
+        tuple(f"postgresql://{parts['login']}{host}{parts['path']}?{urlencode(parameters)}" for host in hosts),
+        int(timeout) if int(timeout) > 0 else CONNECT_SECONDS,
+    )
+
+
+def _translate(parameters: dict[str, str]) -> None:
+    for name in _WITHOUT_EFFECT:
+        parameters.pop(name, None)
+    for name, supported in _SUPPORTED_VALUES.items():
+        if name in parameters and parameters.pop(name) not in supported:
+            limit = f"can only be {' or '.join(supported)}" if supported else "is not supported"
+            raise ClusterError(f"ottla.cluster.database: {name} {limit}; sslmode=verify-full authenticates the server")
+    parameters.setdefault("application_name", parameters.pop("fallback_application_name", "ottla"))
+    if parameters.get("ssl") == "true":
+        del parameters["ssl"]
+        parameters.setdefault("sslmode", "require")
+    if parameters.get("sslrootcert") == "system":
+        if parameters.setdefault("sslmode", "verify-full") != "verify-full":
+            raise ClusterError("ottla.cluster.database: sslrootcert=system needs sslmode=verify-full")
+        paths = ssl.get_default_verify_paths()
+        parameters["sslrootcert"] = paths.cafile or paths.openssl_cafile
+
+
+def _take_hosts(authority: str, parameters: dict[str, str]) -> list[str]:
+    """Return each `HOST[:PORT]`, and remove the parameters that name them. Raises `ValueError`."""
+    named, addresses = parameters.pop("host", ""), parameters.pop("hostaddr", "")
+    if not (authority or named or addresses):
+        return [""]  # asyncpg consults the service file and PGHOST
+    hosts = authority.split(",") if authority else [_quote_host(one) for one in (named or addresses).split(",")]
+    ports = parameters.pop("port", "").split(",")
+    ports *= len(hosts) if len(ports) == 1 else 1
+    results = []
+    for host, port, address in zip(hosts, ports, addresses.split(",") if addresses else [""] * len(hosts), strict=True):
+        name, *own_port = re.split(r":(?=\d+$)", host)
+        results.append(f"{_quote_host(address) or name}:{own_port[0] if own_port else port}".removesuffix(":"))
+    return results
+
+
+def _quote_host(host: str) -> str:
+    is_bare_ipv6 = host.count(":") > 1 and not host.startswith("[")
+    return f"[{host}]" if is_bare_ipv6 else quote(host, safe="[]:")

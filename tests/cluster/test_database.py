@@ -1,0 +1,112 @@
+"""Database connections: URLs, silent hosts and connections, stalls and poolers."""
+
+import asyncio
+import time
+from contextlib import closing
+
+import pytest
+
+from ottla.cluster.database import Database
+from ottla.cluster.database_url import parse_database_url
+from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.services import open_services
+from tests.cluster.proxy import Proxy
+from tests.cluster.services import PgBouncer
+from tests.support.ports import find_free_port
+
+
+async def query(session, statement="select 1", timeout=60):
+    async with session.use(timeout) as connection:
+        return await connection.fetchval(statement)
+
+
+def run(url, scenario):
+    async def main():
+        with closing(Database(url)) as database:
+            return await scenario(database)
+
+    return asyncio.run(main())
+
+
+def show(url, setting):
+    return run(url, lambda database: query(database.session(), f"show {setting}"))
+
+
+@pytest.mark.parametrize(
+    ("url", "hosts"),
+    [
+        ("postgres://u:p@a,b:6,[::1]:7/d", ["u:p@a", "u:p@b:6", "u:p@[::1]:7"]),
+        ("postgresql:///d?host=a,::1&port=6,7", ["a:6", "[::1]:7"]),
+        ("postgresql://a,b/d?port=6", ["a:6", "b:6"]),
+        ("postgresql:///d?host=/run/db", ["%2Frun%2Fdb"]),
+        ("postgresql://a:6/d?hostaddr=127.0.0.1", ["127.0.0.1:6"]),
+        ("postgresql:///d", [""]),
+    ],
+)
+def test_each_host_gets_its_own_url(url, hosts):
+    assert list(parse_database_url(url).host_urls) == [f"postgresql://{one}/d?application_name=ottla" for one in hosts]
+
+
+@pytest.mark.parametrize("parameter", ["channel_binding=require", "require_auth=md5", "connect_timeout=soon"])
+def test_a_parameter_that_cannot_be_honoured_is_refused_by_name(parameter):
+    with pytest.raises(ClusterError, match=parameter.partition("=")[0]):
+        parse_database_url(f"postgresql://127.0.0.1/d?{parameter}")
+
+
+def test_libpq_parameters_are_accepted_but_cannot_weaken_commits(database_url):
+    url = (
+        f"{database_url}?connect_timeout=10&keepalives=1&keepalives_idle=5&channel_binding=prefer&gssencmode=disable"
+        "&target_session_attrs=read-write&application_name=east&options=-c%20synchronous_commit%3Doff%20-cwork_mem%3D9MB"
+    )
+    assert [show(url, name) for name in ("synchronous_commit", "application_name", "work_mem")] == ["on", "east", "9MB"]
+
+
+def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
+    async def scenario(database):
+        waiting = database.session()
+        async with waiting.use(600) as connection:
+            first.responses.clear()
+            assert await query(database.session()) == 1
+            await connection.execute("select")
+
+    with Proxy(postgres.port) as first, pytest.raises(DatabaseError, match="another host"):
+        run(database_url.replace("@", f"@127.0.0.1:{find_free_port()},127.0.0.1:{first.port},"), scenario)
+
+
+def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, database_url, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.database.IDLE_SECONDS", 0)
+    monkeypatch.setattr("ottla.cluster.database.PING_SECONDS", 0.1)
+
+    async def scenario(database):
+        session = database.session()
+        await query(session)
+        proxy.silence_connections()
+        assert await query(session, timeout=10) == 1
+
+    with Proxy(postgres.port) as proxy:
+        run(proxy.route(database_url), scenario)
+
+
+def test_a_stall_during_a_query_is_a_database_error(database_url):
+    async def scenario(database):
+        session = database.session()
+        with pytest.raises(DatabaseError, match="no response"):
+            async with session.use(0.05) as connection:
+                asyncio.get_running_loop().call_soon(time.sleep, 0.3)  # the response and the timeout arrive together
+                await connection.fetch("select $1::uuid[]", [])
+        assert await query(session) == 1
+
+    run(database_url, scenario)
+
+
+def test_commits_are_synchronous_behind_a_session_pooler(postgres, database_url, tmp_path):
+    postgres.sql(f"alter database {database_url.rpartition('/')[2]} set synchronous_commit = off")
+    with PgBouncer(postgres, "session") as pooler:
+        assert asyncio.run(open_services(pooler.route(database_url), tmp_path.as_uri())).state == "active"
+        assert show(pooler.route(database_url), "synchronous_commit") == "on"
+
+
+@pytest.mark.parametrize("mode", ["transaction", "statement"])
+def test_a_pooler_that_shares_sessions_is_refused(postgres, database_url, tmp_path, mode):
+    with PgBouncer(postgres, mode) as pooler, pytest.raises(ClusterError, match="pool_mode=session"):
+        asyncio.run(open_services(pooler.route(database_url), tmp_path.as_uri()))
