@@ -61,7 +61,7 @@ def test_what_a_page_shows_works(page: Path, reader: Reader) -> None:
 
 
 def test_a_block_that_nobody_runs_says_so() -> None:
-    shown = {"console", "sh", "python", "text", "properties", "ini", "yaml"}
+    shown = {"console", "sh", "python", "text", "properties", "ini", "yaml", "mermaid"}
     for page in PAGES:
         for block in blocks(page):
             known = block.language in shown or block.mark in ("elsewhere", "file")
