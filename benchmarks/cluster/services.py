@@ -19,7 +19,7 @@ from ottla.cluster.data.tasks import for_each
 from ottla.cluster.store import ObjectStore
 from tests.cluster.services import Postgres, SeaweedFS
 
-_DATABASE_COUNTERS: Final = "select sum(seq), pg_current_wal_lsn() - '0/0' from ottla.lease"
+_DATABASE_COUNTERS: Final = "select sum(ottla.last_commit(id, seq)), pg_current_wal_lsn() - '0/0' from ottla.lease"
 
 
 class Services:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from benchmarks.report import format_table
-from ottla.cluster.data.committer import INLINE_BYTES_PER_SECOND
+from ottla.config.broker_config import BrokerConfig
 
 Figures = dict[str, float]
 
@@ -32,6 +32,7 @@ ROWS: Final = {
     "failover": "Failover (kill -9), 1,000 partitions, s",
     "memory": "Peak memory of the largest broker, MB",
 }
+INLINE_BYTES_PER_SECOND: Final = BrokerConfig.from_properties({}).integer("ottla.cluster.inline.bytes.per.second")
 BROKERS: Final = 100
 DATABASE_CORES: Final = 32
 DATABASE_WAL_MB: Final = 250

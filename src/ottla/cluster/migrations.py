@@ -25,6 +25,20 @@ MIGRATIONS: Final[dict[str, str]] = {
             autovacuum_vacuum_cost_delay = 0, toast.autovacuum_vacuum_cost_delay = 0,
             vacuum_truncate = false, toast.vacuum_truncate = false)
     """,
+    # A commit only locks its lease row, so `seq` lags behind the WAL until the next update, whoever makes that. The
+    # planner settings keep a plan that was made for an empty table from scanning a full one.
+    "number-commits-in-wal": """
+        create function last_commit(lease_id uuid, known bigint) returns bigint language plpgsql
+        set enable_seqscan = off set enable_sort = off as $$ begin
+            return coalesce(
+                (select seq from ottla.wal where lease = lease_id and seq > known order by seq desc limit 1), known);
+        end $$;
+        create function catch_up_seq() returns trigger language plpgsql as $$ begin
+            new.seq = ottla.last_commit(new.id, new.seq);
+            return new;
+        end $$;
+        create trigger catch_up_seq before update on lease for each row execute function catch_up_seq()
+    """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""
 

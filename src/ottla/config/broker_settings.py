@@ -840,6 +840,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY,
             doc="The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails "
                 "if the directories belong to another cluster."),
+    Setting("ottla.cluster.inline.bytes.per.second", LONG, 67_108_864, at_least(0), MEDIUM, CLUSTER_WIDE,
+            doc="The rate at which a cluster commits records in its database, which is faster than its store. Live "
+                "brokers share it equally. Allow database disk space for three minutes at this rate."),
     Setting("ottla.cluster.lease.ms", INT, 10_000, at_least(500), MEDIUM, READ_ONLY,
             doc="Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
                 "partitions."),

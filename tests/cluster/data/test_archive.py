@@ -28,7 +28,7 @@ def transactional(producer_id):
 
 
 @on_loop
-async def test_packing_replaces_rows_with_one_object_once(cluster):
+async def test_packing_replaces_inline_rows_once_and_uploads_no_object_again(cluster):
     node = await cluster.start(TP, OTHER)
     values = [b"%d" % number for number in range(60)] + [LARGE]
     for value in values:
@@ -37,7 +37,7 @@ async def test_packing_replaces_rows_with_one_object_once(cluster):
     await node.jobs.pack()
     await node.jobs.pack()
     await node.jobs.collector.collect()
-    assert (await cluster.count("wal"), len(await cluster.objects()), node.store.requests["put"]) == (1, 1, 3)
+    assert (await cluster.count("wal"), len(await cluster.objects()), node.store.requests["put"]) == (3, 3, 3)
     successor = await cluster.fail_over(node, TP, OTHER)
     assert await successor.values() == await successor.values(OTHER) == values
 

@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from ottla.cluster.data import committer
+from ottla.cluster.data import committer, uploader
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
@@ -22,6 +22,8 @@ async def test_one_commit_and_one_object_cover_all_partitions(cluster):
     node = await cluster.start(*partitions)
     assert os.listdir(f"{node.cache.path}/cache") == []
     for value, commits, requests in [(b"small", 1, {}), (b"x" * 5000, 2, {"put": 1})]:
+        if requests:
+            node.log.leadership.committer.budget.adjust(0, 1, 0)
         for ticket in [node.append(value, partition) for partition in partitions]:
             await durable(ticket)
         assert (await node.values())[-1] == value
@@ -51,23 +53,16 @@ async def test_a_slow_upload_delays_only_its_own_partitions(cluster):
     stored, release = node.hold_next_upload()
     first = node.append(LARGE)
     await stored.wait()
-    second = node.append(b"behind")
+    second = node.append(LARGE)
     await node.write(b"overtakes", partition=OTHER)
-    while len(await cluster.objects()) < 2:
-        pass
-    assert not first.is_durable and not second.is_durable and await cluster.count("wal") == 1
+    await until(lambda: node.store.requests["put"] == 2)
+    third = node.append(b"behind")
+    await node.write(LARGE, partition=OTHER)
+    assert not any(ticket.is_durable for ticket in (first, second, third)) and await cluster.count("wal") == 2
     release.set()
-    await durable(second)
-    assert await (await cluster.fail_over(node)).values() == [LARGE, b"behind"]
-
-
-@on_loop
-async def test_markers_keep_an_inline_budget_that_records_cannot_use(cluster, monkeypatch):
-    monkeypatch.setattr(committer, "INLINE_BYTES_PER_SECOND", committer.INLINE_BYTES)
-    node = await cluster.start(TP)
-    await node.write(b"record")
-    await durable(node.end_transaction(1, is_commit=True))
-    assert await cluster.sql("select array_agg(object_key is null order by seq) from wal") == [False, True]
+    await durable(third)
+    assert node.store.requests["put"] == 3, "the partition returns to inline commits"
+    assert await (await cluster.fail_over(node)).values() == [LARGE, LARGE, b"behind"]
 
 
 @pytest.mark.parametrize("service", ["database_url", "store_url"])
@@ -90,7 +85,7 @@ async def test_an_outage_pauses_producers_and_loses_nothing(cluster, postgres, s
 
 @on_loop
 async def test_a_broker_that_cannot_upload_surrenders(cluster, seaweedfs, monkeypatch):
-    monkeypatch.setattr(committer, "UPLOAD_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(uploader, "TIMEOUT_SECONDS", 0)
     with Proxy(seaweedfs.port) as proxy:
         node = await cluster.start(TP, store_url=proxy.route(cluster.store_url))
         proxy.cut()

@@ -31,8 +31,7 @@ async def assert_survives(ticket, successor):
 
 
 def read_lease_without_lock(patch):
-    unlocked = "select id, $3::bigint from lease where id = $1 and not fenced"
-    patch.setattr(writer, "_APPEND", writer._APPEND.replace(writer._ADVANCE, unlocked))
+    patch.setattr(writer, "_APPEND", writer._APPEND.replace("for no key update", ""))
 
 
 @control(read_lease_without_lock, AssertionError, "was lost")
@@ -154,7 +153,7 @@ def replicated(cluster):
 
 
 def resolve_by_reading(patch):
-    patch.setattr(writer, "_TOUCH", "select seq, fenced from lease where id = $1")
+    patch.setattr(writer, "_TOUCH", "select last_commit(id, seq) as seq, fenced from lease where id = $1")
 
 
 @control(resolve_by_reading, AssertionError, "was lost")

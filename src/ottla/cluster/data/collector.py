@@ -16,6 +16,8 @@ from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 
 _PAGE: Final = 1000
+_MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
+"""Keeps dates within the range of PostgreSQL."""
 _OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
 
 
@@ -26,7 +28,7 @@ class Collector:
         self._services = services
         self._session = session
         self._lease = lease
-        self._delete_delay_ms = delete_delay_ms
+        self._delete_delay_ms = min(delete_delay_ms, _MAX_DELAY_MS)
 
     async def collect(self) -> None:
         """Remove dead WAL rows, finished leases, the segments of deleted topics and expired garbage."""
@@ -76,17 +78,33 @@ class Collector:
             )
 
     async def _collect_segments(self) -> None:
+        async with self._session.use(timeout=60) as connection:
+            # Steps through the index from one topic to the next, instead of visiting every row.
+            deleted = await connection.fetch(
+                """with recursive topic (id) as (
+                       (select topic_id from segment order by 1 limit 1)
+                       union all
+                       select (select topic_id from segment where topic_id > id order by 1 limit 1)
+                       from topic where id is not null)
+                   select id from topic
+                   where id is not null and not exists (select from partition where topic_id = id)"""
+            )
+        for (topic_id,) in deleted:
+            await self._collect_topic(topic_id)
+
+    async def _collect_topic(self, topic_id: bytes) -> None:
         count = _PAGE
         while count == _PAGE:
             async with self._session.use(timeout=60) as connection:
                 count = await connection.fetchval(
                     """with deleted as (
                            delete from segment where object_key in (
-                               select object_key from segment left join partition using (topic_id, number)
-                               where partition.topic_id is null limit $1)
+                               select object_key from segment where topic_id = $1 order by number, base_offset limit $2)
+                           and not exists (select from partition where topic_id = $1)
                            returning object_key),
                        marked as (insert into garbage select object_key from deleted on conflict do nothing)
                        select count(*) from deleted""",
+                    topic_id,
                     _PAGE,
                 )
 
@@ -97,7 +115,7 @@ class Collector:
                 rows = await connection.fetch(
                     """update garbage set since = since where object_key in (
                            select object_key from garbage
-                           where extract(epoch from now() - since) * 1000 >= $1::bigint order by since limit $2)
+                           where since <= now() - $1::bigint * interval '1 millisecond' order by since limit $2)
                        returning object_key""",
                     self._delete_delay_ms,
                     _PAGE,

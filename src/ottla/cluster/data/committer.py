@@ -1,37 +1,56 @@
 """Makes appends durable: one WAL row per flush, however many partitions it covers.
 
-Small flushes go into the row itself, within a byte rate that protects the database. Everything else is uploaded as an
-object first. Uploads overlap but commit in order, and an inline flush excludes partitions that have one outstanding,
-so each partition's runs commit in offset order.
+Records go into the row itself while the inline budget lasts, the smallest partitions first. The others are uploaded as
+an object before their row is committed. Flushes overlap, but one that shares a partition with an earlier flush commits
+after it, so each partition's runs commit in offset order.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
 from collections.abc import Iterable
+from contextlib import ExitStack
 from typing import Final
 
+from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.tasks import Backoff, Tasks, new_ticket
+from ottla.cluster.data.resources import Resources
+from ottla.cluster.data.tasks import Tasks, new_ticket
+from ottla.cluster.data.uploader import Uploader
 from ottla.cluster.data.wal import Run, encode_directory
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.errors import StoreError
-from ottla.cluster.store import ObjectStore
-from ottla.engine import Offload, Ticket
+from ottla.engine import Ticket
 
-INLINE_BYTES: Final = 256 << 10
-INLINE_BYTES_PER_SECOND: Final = 2 << 20
+INLINE_BATCH_BYTES: Final = 256 << 10
+"""A producer of larger batches has enough in flight to be fast through the store."""
+INLINE_BYTES: Final = 4 << 20
 OBJECT_BYTES: Final = 8 << 20
-IDLE_OBJECT_BYTES: Final = 2 << 20
-"""Enough for an upload while no other is running. One producer's requests in flight rarely fill a whole object."""
-LINGER_SECONDS: Final = 0.1
+IDLE_LINGER_SECONDS: Final = 0.002
+"""Collects the requests that a producer sends together. It then waits for responses, so more time gains nothing."""
+BUSY_LINGER_SECONDS: Final = 0.025
+"""Limits the rate of PUTs while others are running."""
 BURST_PARTITIONS: Final = 16
+BURST_BYTES: Final = 256 << 10
 BURST_SECONDS: Final = 0.001
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
-UPLOAD_TIMEOUT_SECONDS: Final = 30.0
-"""After this long the broker surrenders its lease, because another may be able to reach the store."""
+
+
+class _Queue:
+    """Partitions with the number of their bytes that are in no flush yet, longest waiting first."""
+
+    def __init__(self) -> None:
+        self.sizes: dict[LedPartition, int] = {}
+        self.total_bytes = 0
+
+    def add(self, partition: LedPartition, size_bytes: int) -> None:
+        self.sizes[partition] = self.sizes.get(partition, 0) + size_bytes
+        self.total_bytes += size_bytes
+
+    def pop(self, partition: LedPartition) -> int:
+        size_bytes = self.sizes.pop(partition, 0)
+        self.total_bytes -= size_bytes
+        return size_bytes
 
 
 class _Flush:
@@ -54,46 +73,49 @@ class _Flush:
 class Committer:
     """Flushes the partitions of one lease. Its tasks fail if the lease is lost or the cache cannot be read."""
 
-    def __init__(self, writer: LeaseWriter, store: ObjectStore, tasks: Tasks, offload: Offload) -> None:
-        self.uncommitted_bytes = 0
-        self._writer = writer
-        self._store = store
-        self._tasks = tasks
-        self._offload = offload
+    def __init__(self, resources: Resources, writer: LeaseWriter, tasks: Tasks) -> None:
         self._loop = asyncio.get_running_loop()
-        self._dirty: dict[LedPartition, int] = {}
-        """The bytes of each partition that are in no flush yet, longest waiting first."""
-        self._dirty_bytes = 0
-        self._urgent: dict[LedPartition, None] = {}
-        self._uploading: Counter[LedPartition] = Counter()
-        self._commit_queue: deque[asyncio.Event] = deque()
-        """One event per uncommitted object, which is set when it is the oldest."""
+        self.uncommitted_bytes = 0
+        self.budget = InlineBudget(resources.inline_bytes_per_second, self._loop.time)
+        self._writer = writer
+        self._uploader = Uploader(resources.services.store)
+        self._tasks = tasks
+        self._offload = resources.context.offload
+        # A partition is in at most one of these queues.
+        self._undecided = _Queue()
+        self._for_store = _Queue()
+        self._behind_upload = _Queue()
+        """These can go inline once their object has committed, which is sooner than another upload would end."""
+        self._urgent: set[LedPartition] = set()
+        self._last_object: dict[LedPartition, asyncio.Event] = {}
+        """The commit of each partition's latest uncommitted object."""
+        self._uploads = 0
         self._inline_wanted = asyncio.Event()
         self._upload_wanted = asyncio.Event()
-        self._linger: asyncio.TimerHandle | None = None
-        self._has_lingered = False
-        self._budget_bytes = float(INLINE_BYTES_PER_SECOND)
-        self._budget_time = self._loop.time()
+        self._upload_wanted_at = 0.0
         self._is_held = False
         self._backpressure: Ticket | None = None
         tasks.spawn(self._flush_inline())
         tasks.spawn(self._start_uploads())
 
-    def add(self, partition: LedPartition, size_bytes: int, is_urgent: bool) -> None:
-        """Schedule appended bytes. Urgent ones, which coordinators wait for, go inline before all others."""
-        self._dirty[partition] = self._dirty.get(partition, 0) + size_bytes
-        self._dirty_bytes += size_bytes
+    def add(self, partition: LedPartition, size_bytes: int, batches: int, is_urgent: bool) -> None:
+        """Schedule appended batches. Urgent ones, which coordinators wait for, go inline before all others."""
         self.uncommitted_bytes += size_bytes
+        is_large = size_bytes > batches * INLINE_BATCH_BYTES
         if is_urgent:
-            self._urgent[partition] = None
-        self._inline_wanted.set()
-        if self._dirty_bytes >= IDLE_OBJECT_BYTES:
-            self._upload_wanted.set()
+            self._urgent.add(partition)
+        if partition in self._behind_upload.sizes:
+            size_bytes += self._behind_upload.pop(partition)
+        if is_large or partition in self._for_store.sizes:
+            self._send_to_store(partition, size_bytes + self._undecided.pop(partition))
+        else:
+            self._undecided.add(partition, size_bytes)
+            self._inline_wanted.set()
 
     def forget(self, partition: LedPartition) -> None:
         """Drop the unflushed bytes of a deleted partition."""
-        if partition in self._dirty:
-            self._release(self._remove_dirty(partition))
+        self._urgent.discard(partition)
+        self._release(sum(queue.pop(partition) for queue in (self._undecided, self._for_store, self._behind_upload)))
 
     def backpressure(self) -> Ticket | None:
         """See `SharedLog.backpressure`."""
@@ -108,7 +130,6 @@ class Committer:
 
     def close(self) -> None:
         self._is_held = False
-        self._stop_lingering()
         self._release(self.uncommitted_bytes)
 
     # ---- inline
@@ -117,109 +138,97 @@ class Committer:
         while await self._inline_wanted.wait():
             await self._wait_for_burst()
             self._inline_wanted.clear()
-            flush = self._take(self._choose_inline())
-            if self._dirty and self._linger is None:
-                self._linger = self._loop.call_later(LINGER_SECONDS, self._on_lingered)
-            if flush.ends:
-                self._budget_bytes -= flush.size_bytes
+            if chosen := self._choose_inline():
+                flush, started_at = self._take(chosen), self._loop.time()
                 await self._writer.append(flush.directory, None, flush.payload)
+                self.budget.note_commit(self._loop.time() - started_at)
                 self._complete(flush)
 
     async def _wait_for_burst(self) -> None:
         """Let a request for many partitions finish. Otherwise each of its time slices would get its own commit."""
-        count = 0
-        while len(self._dirty) >= count + BURST_PARTITIONS and self._dirty_bytes <= INLINE_BYTES and not self._urgent:
-            count = len(self._dirty)
+        queue, count = self._undecided, 0
+        while len(queue.sizes) >= count + BURST_PARTITIONS and queue.total_bytes <= BURST_BYTES and not self._urgent:
+            count = len(queue.sizes)
             await asyncio.sleep(BURST_SECONDS)
 
     def _choose_inline(self) -> list[LedPartition]:
-        now = self._loop.time()
-        earned_bytes = (now - self._budget_time) * INLINE_BYTES_PER_SECOND
-        self._budget_bytes, self._budget_time = min(self._budget_bytes + earned_bytes, INLINE_BYTES_PER_SECOND), now
-        free_bytes = min(self._budget_bytes, INLINE_BYTES)
-        # The last of the budget is reserved for urgent flushes.
-        fits_all = self._dirty_bytes <= min(free_bytes, self._budget_bytes - INLINE_BYTES)
-        chosen = []
-        for partition in self._dirty if fits_all else self._urgent:
-            if partition not in self._uploading and self._dirty[partition] <= free_bytes:
-                free_bytes -= self._dirty[partition]
+        """Return the undecided partitions that go inline now, and move the others to the other queues."""
+        sizes, self._undecided = self._undecided.sizes, _Queue()
+        chosen, free_bytes = [], INLINE_BYTES
+        self.budget.refill()
+        for partition in sorted(sizes, key=lambda one: 0 if one in self._urgent else sizes[one]):
+            size_bytes, is_urgent = sizes[partition], partition in self._urgent
+            if partition in self._last_object:
+                waiting_bytes = self._behind_upload.total_bytes + size_bytes
+                if waiting_bytes <= INLINE_BYTES and self.budget.allows(waiting_bytes, is_urgent=is_urgent):
+                    self._behind_upload.add(partition, size_bytes)
+                    continue
+            elif size_bytes <= free_bytes and self.budget.allows(size_bytes, is_urgent=is_urgent):
+                self.budget.spend(size_bytes)
+                free_bytes -= size_bytes
                 chosen.append(partition)
+                continue
+            self._send_to_store(partition, size_bytes)
         return chosen
 
     # ---- objects
 
+    def _send_to_store(self, partition: LedPartition, size_bytes: int) -> None:
+        if not self._for_store.sizes:
+            self._upload_wanted_at = self._loop.time()
+            self._upload_wanted.set()
+        self._for_store.add(partition, size_bytes)
+        if self._for_store.total_bytes >= OBJECT_BYTES:
+            self._upload_wanted.set()
+
     async def _start_uploads(self) -> None:
         while await self._upload_wanted.wait():
             self._upload_wanted.clear()
-            while self._is_upload_due():
+            while self._for_store.sizes and self._uploads < MAX_UPLOADS:
+                due_at = self._upload_wanted_at + (BUSY_LINGER_SECONDS if self._uploads else IDLE_LINGER_SECONDS)
+                if self._for_store.total_bytes < OBJECT_BYTES and self._loop.time() < due_at:
+                    self._loop.call_at(due_at, self._upload_wanted.set)
+                    break
                 self._start_upload()
-
-    def _is_upload_due(self) -> bool:
-        is_full = self._dirty_bytes >= (OBJECT_BYTES if self._commit_queue else IDLE_OBJECT_BYTES)
-        return (is_full or self._has_lingered) and len(self._commit_queue) < MAX_UPLOADS
 
     def _start_upload(self) -> None:
         chosen: list[LedPartition] = []
         total_bytes = 0
-        for partition, size_bytes in self._dirty.items():
+        for partition, size_bytes in list(self._for_store.sizes.items()):
             if chosen and total_bytes + size_bytes > 2 * OBJECT_BYTES:
                 break
             chosen.append(partition)
-            total_bytes += size_bytes
-        flush = self._take(chosen)
-        self._uploading.update(chosen)
-        self._commit_queue.append(asyncio.Event())
-        self._commit_queue[0].set()
-        self._tasks.spawn(self._flush_object(flush, self._commit_queue[-1]))
+            total_bytes += self._for_store.pop(partition)
+        earlier = {self._last_object[partition] for partition in chosen if partition in self._last_object}
+        flush, committed = self._take(chosen), asyncio.Event()
+        self._last_object.update(dict.fromkeys(flush.ends, committed))
+        self._uploads += 1
+        self._tasks.spawn(self._flush_object(flush, earlier, committed))
 
-    async def _flush_object(self, flush: _Flush, may_commit: asyncio.Event) -> None:
-        with self._writer.new_object() as key:
-            await self._upload(key, flush.payload)
+    async def _flush_object(self, flush: _Flush, earlier: Iterable[asyncio.Event], committed: asyncio.Event) -> None:
+        with ExitStack() as keys:
+            key = await self._uploader.upload(flush.payload, lambda: keys.enter_context(self._writer.new_object()))
             flush.payload = b""
-            await may_commit.wait()
+            self._uploads -= 1
+            self._upload_wanted.set()
+            for commit in earlier:
+                await commit.wait()
+            # An earlier inline flush is ahead of this one in the writer's queue.
             await self._writer.append(flush.directory, key, None)
-        self._commit_queue.popleft()
-        if self._commit_queue:
-            self._commit_queue[0].set()
-        self._uploading -= Counter(flush.ends.keys())
-        self._inline_wanted.set()
-        self._upload_wanted.set()
+        committed.set()
+        for partition in flush.ends:
+            if self._last_object[partition] is committed:
+                del self._last_object[partition]
+                if size_bytes := self._behind_upload.pop(partition):
+                    self._undecided.add(partition, size_bytes)
+                    self._inline_wanted.set()
         self._complete(flush)
-
-    async def _upload(self, key: str, payload: bytes) -> None:
-        deadline = self._loop.time() + UPLOAD_TIMEOUT_SECONDS
-        backoff = Backoff("an upload")
-        while True:
-            try:
-                return await self._store.put(key, payload)
-            except StoreError as error:
-                if self._loop.time() >= deadline:
-                    raise
-                await backoff.wait(error)
-
-    def _on_lingered(self) -> None:
-        self._has_lingered = True
-        self._upload_wanted.set()
-
-    def _stop_lingering(self) -> None:
-        if self._linger is not None:
-            self._linger.cancel()
-        self._linger, self._has_lingered = None, False
 
     # ---- accounting
 
     def _take(self, partitions: list[LedPartition]) -> _Flush:
-        for partition in partitions:
-            self._remove_dirty(partition)
+        self._urgent.difference_update(partitions)
         return _Flush(partitions)
-
-    def _remove_dirty(self, partition: LedPartition) -> int:
-        size_bytes = self._dirty.pop(partition)
-        self._dirty_bytes -= size_bytes
-        self._urgent.pop(partition, None)
-        if not self._dirty:
-            self._stop_lingering()
-        return size_bytes
 
     def _complete(self, flush: _Flush) -> None:
         for partition, end_offset in flush.ends.items():

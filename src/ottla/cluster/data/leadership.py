@@ -34,7 +34,7 @@ class Leadership:
         self.is_closed = False
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
-        self.committer = Committer(self.writer, resources.services.store, self.tasks, self._offload)
+        self.committer = Committer(resources, self.writer, self.tasks)
         self.maintenance = Maintenance(resources, self.writer, self.committer, self.serving.values())
         self._loader = Loader(resources, self.writer, self.tasks, self.serving)
 

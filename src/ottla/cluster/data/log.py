@@ -191,7 +191,7 @@ class ClusterLog:
             self._surrender(error)
             raise
         if not ticket.is_duplicate:
-            self._commit_later(led, len(batch), is_urgent=origin is AppendOrigin.COORDINATOR)
+            self._commit_later(led, len(batch), 1, is_urgent=origin is AppendOrigin.COORDINATOR)
         return ticket
 
     def begin_appends(
@@ -207,7 +207,7 @@ class ClusterLog:
             self._surrender(error)
             raise
         if tickets:
-            self._commit_later(led, led.log.active.size_bytes - size_before, is_urgent=False)
+            self._commit_later(led, led.log.active.size_bytes - size_before, len(tickets), is_urgent=False)
         return tickets
 
     def append_marker(self, partition: TopicPartition, marker: TxnMarker, leader_epoch: int) -> Ticket:
@@ -215,10 +215,10 @@ class ClusterLog:
         origin, version = AppendOrigin.COORDINATOR, marker.transaction_version
         return self.begin_append(partition, batch, leader_epoch, origin, NO_TIMESTAMP_MS, version)
 
-    def _commit_later(self, led: LedPartition, size_bytes: int, *, is_urgent: bool) -> None:
+    def _commit_later(self, led: LedPartition, size_bytes: int, batches: int, *, is_urgent: bool) -> None:
         assert self._leadership is not None
         led.note_append(self._context.clock.wall_ms())
-        self._leadership.committer.add(led, size_bytes, is_urgent)
+        self._leadership.committer.add(led, size_bytes, batches, is_urgent)
 
     def _surrender(self, error: KafkaStorageError) -> None:
         """The cache is full or broken. Giving up the lease clears it and lets other brokers take over."""

@@ -19,6 +19,7 @@ from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 
 TICK_SECONDS: Final = 0.5
+BUDGET_INTERVAL_MS: Final = 1000
 PACK_INTERVAL_MS: Final = 60_000
 COLLECT_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
@@ -52,6 +53,7 @@ class Maintenance:
         jobs: dict[str, tuple[Callable[[], Awaitable[None]], Callable[[], int]]] = {
             "sealing": (self.seal, lambda: 0),
             "the backlog check": (self._limit_backlog, lambda: 0),
+            "the inline budget check": (self.adjust_budget, lambda: BUDGET_INTERVAL_MS),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
             "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
@@ -70,6 +72,12 @@ class Maintenance:
 
     async def _limit_backlog(self) -> None:
         self._committer.hold_producers(self.sealer.is_behind(self._partitions))
+
+    async def adjust_budget(self) -> None:
+        async with self._session.use() as connection:
+            query = "select count(*), pg_table_size('wal') from lease where not fenced"
+            ((brokers, table_bytes),) = await connection.fetch(query)
+        self._committer.budget.adjust(self._resources.inline_bytes_per_second, brokers, table_bytes)
 
     async def pack(self) -> None:
         await self._packer.pack(self._partitions)

@@ -1,6 +1,7 @@
 """Replaces many small WAL rows with one object sorted by partition.
 
-This takes inline bytes out of the database, shortens restores, and frees objects that are mostly sealed.
+This takes inline bytes out of the database and shortens restores. Rows that have an object already are left alone,
+because sealing will upload their records a second time, unless they are so fragmented that a restore would be slow.
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ PACK_BYTES: Final = 16 << 20
 PACK_ROWS: Final = 10_000
 PACK_RUNS: Final = 50_000
 """This many new rows or runs are packed early, because a restore holds all runs in memory."""
-LARGE_ROW_BYTES: Final = 4 << 20
-"""A row with this much unsealed data is not worth rewriting."""
+PACK_INLINE_BYTES: Final = 1 << 30
+"""So are this many inline bytes. Waiting for them lets busy partitions be sealed without being packed first."""
+SMALL_OBJECT_BYTES: Final = 256 << 10
+SMALL_RUN_BYTES: Final = 4 << 10
 
 
 class _Pack:
@@ -71,6 +74,10 @@ def _merge(runs: Sequence[Run], directory: str) -> tuple[Run, bytes]:
     return merged, data
 
 
+def _is_fragmented(runs: Sequence[Run]) -> bool:
+    return sum(run.size_bytes for run in runs) < max(SMALL_OBJECT_BYTES, len(runs) * SMALL_RUN_BYTES)
+
+
 class Packer:
     """Visits each row of its lease once. Rows that hold a partition which has moved away are left to the collector."""
 
@@ -80,21 +87,23 @@ class Packer:
         self._session = session
         self._visited_seq = 0
         self._visited_runs = 0
+        self._visited_inline_bytes = 0
         self._pack_seqs: set[int] = set()
 
     @property
     def is_behind(self) -> bool:
-        new_runs = self._writer.appended_runs - self._visited_runs
-        return new_runs >= PACK_RUNS or self._writer.confirmed_seq - self._visited_seq >= PACK_ROWS
+        return (
+            self._writer.confirmed_seq - self._visited_seq >= PACK_ROWS
+            or self._writer.appended_runs - self._visited_runs >= PACK_RUNS
+            or self._writer.inline_bytes - self._visited_inline_bytes >= PACK_INLINE_BYTES
+        )
 
     async def pack(self, partitions: Iterable[LedPartition]) -> None:
         """Pack the rows committed so far."""
         directories = {partition.key: partition.log.directory for partition in partitions}
-        end_seq, end_runs = self._writer.confirmed_seq, self._writer.appended_runs
+        end_seq, end_runs, end_bytes = self._writer.confirmed_seq, self._writer.appended_runs, self._writer.inline_bytes
         while self._visited_seq < end_seq:
-            async with self._session.use(timeout=60) as connection:
-                pack = await self._choose(connection, directories, end_seq)
-                await self._writer.confirm_reads(connection)
+            pack = await self._choose(directories, end_seq)
             if pack.seqs:
                 try:
                     directory, payload = await asyncio.to_thread(pack.read, directories)
@@ -103,18 +112,30 @@ class Packer:
                 await self._replace(pack.seqs, directory, payload)
             self._visited_seq = pack.last_seq
             self._pack_seqs = {seq for seq in self._pack_seqs if seq > pack.last_seq}
-        self._visited_runs = end_runs
+        self._visited_runs, self._visited_inline_bytes = end_runs, end_bytes
 
-    async def _choose(self, connection: Connection, directories: Mapping[PartitionKey, str], end_seq: int) -> _Pack:
+    async def _read_page(self, after_seq: int) -> tuple[dict[int, list[Run]], set[int]]:
+        """Return the live runs of the next rows, and which rows are inline. Rows without live runs are deleted."""
+        lease = self._writer.lease
+        async with self._session.use(timeout=60) as connection:
+            page = await read_live_runs(connection, lease, after_seq)
+            inline = "select seq from wal where lease = $1 and seq = any($2::bigint[]) and object_key is null"
+            inline_seqs = {seq for (seq,) in await connection.fetch(inline, lease, list(page))}
+            if dead := [seq for seq, runs in page.items() if not runs]:
+                await delete_rows(connection, lease, dead)
+            await self._writer.confirm_reads(connection)
+        return page, inline_seqs
+
+    async def _choose(self, directories: Mapping[PartitionKey, str], end_seq: int) -> _Pack:
         pack = _Pack(self._visited_seq)
         while pack.last_seq < end_seq:
-            page = await read_live_runs(connection, self._writer.lease, pack.last_seq)
+            page, inline_seqs = await self._read_page(pack.last_seq)
             if not page:
                 pack.last_seq = end_seq
             for seq, runs in page.items():
                 pack.last_seq = min(seq, end_seq)
-                is_small = 0 < sum(run.size_bytes for run in runs) < LARGE_ROW_BYTES and seq not in self._pack_seqs
-                if seq <= end_seq and is_small and all(run.key in directories for run in runs):
+                is_wanted = seq in inline_seqs or (_is_fragmented(runs) and seq not in self._pack_seqs)
+                if runs and seq <= end_seq and is_wanted and all(run.key in directories for run in runs):
                     pack.add(seq, runs)
                     if pack.is_full:
                         return pack

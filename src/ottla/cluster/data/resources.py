@@ -29,6 +29,11 @@ class Resources:
     """All partitions of the cluster."""
 
     @property
+    def inline_bytes_per_second(self) -> int:
+        """The budget of the whole cluster."""
+        return self.settings.integer("ottla.cluster.inline.bytes.per.second")
+
+    @property
     def cache_share_bytes(self) -> int:
         """The cache is split evenly between recently sealed segments and downloaded blocks."""
         return self.settings.integer("ottla.cluster.cache.bytes") // 2

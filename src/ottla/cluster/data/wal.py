@@ -81,6 +81,8 @@ async def read_live_runs(connection: Connection, lease: UUID, after_seq: int) ->
 
 async def delete_rows(connection: Connection, lease: UUID, seqs: Sequence[int]) -> None:
     """Delete rows and, atomically, mark their objects as garbage."""
+    # One of them may be the only record of the lease's last commit; see `writer.py`.
+    await connection.execute("update lease set seq = seq where id = $1 and seq < $2", lease, max(seqs, default=0))
     await connection.execute(
         """with deleted as (delete from wal where lease = $1 and seq = any($2::bigint[]) returning object_key)
            insert into garbage select object_key from deleted where object_key is not null on conflict do nothing""",

@@ -1,7 +1,10 @@
 """Fenced, numbered commits: the only way in which a broker changes a stored log.
 
-Each commit raises `seq` in the broker's lease row by one, provided that the row is not fenced. The row lock orders it
-with a concurrent fence, and the number makes it safe to send again.
+Each commit locks the broker's lease row, and proceeds if the row is not fenced and the commit has the next number. The
+lock orders it with a concurrent fence, and the number makes it safe to send again.
+
+A WAL row carries its number itself. Updating the lease row instead would leave a row version per commit, all of which
+every later commit must visit while a backup holds its snapshot. A trigger brings `lease.seq` up to date on any update.
 """
 
 from __future__ import annotations
@@ -19,9 +22,12 @@ from ottla.cluster.database import Connection
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.cluster.services import Services
 
-_ADVANCE: Final = """update lease set seq = $2, object_floor = $3
-    where id = $1 and not fenced and seq = $2::bigint - 1 returning id"""
-_APPEND: Final = f"with held as ({_ADVANCE}) insert into wal select id, $2, $4, $5, $6 from held returning seq"
+_IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
+_ADVANCE: Final = f"update lease set seq = $2, object_floor = $3 where {_IS_NEXT} returning id"
+_APPEND: Final = f"""with held as (select id from lease where {_IS_NEXT} for no key update)
+    insert into wal select id, $2, $3, $4, $5 from held on conflict do nothing returning seq"""
+_CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_commit(id, seq) >= $2 for no key update"
+"""A row lock is logged and replicated like any other write."""
 _TOUCH: Final = "update lease set seq = seq where id = $1 returning seq, fenced"
 """A read could see a commit that the standby lacks. This update waits until everything before it is replicated."""
 
@@ -36,6 +42,7 @@ class LeaseWriter:
         self.lease = lease
         self.confirmed_seq = 0
         self.appended_runs = 0
+        self.inline_bytes = 0
         self._services = services
         self._session = services.database.session()
         self._lock = asyncio.Lock()
@@ -62,12 +69,12 @@ class LeaseWriter:
 
         async def attempt(seq: int) -> bool:
             async with self._session.use() as connection:
-                arguments = (self.lease, seq, self.object_floor, directory, object_key, inline)
-                return bool(await connection.fetch(_APPEND, *arguments))
+                return bool(await connection.fetch(_APPEND, self.lease, seq, directory, object_key, inline))
 
         async with self._lock:
             await self._commit(attempt)
         self.appended_runs += len(directory) // RUN_BYTES
+        self.inline_bytes += len(inline or b"")
 
     async def change(
         self, statements: Callable[[Connection], Awaitable[None]], is_valid: Callable[[], bool] = lambda: True
@@ -93,7 +100,8 @@ class LeaseWriter:
 
     async def confirm_reads(self, connection: Connection) -> None:
         """Ensure that what was read on `connection` survives a database failover, and that the lease still holds."""
-        await self._has_committed(connection, self.confirmed_seq)
+        if not await connection.fetch(_CONFIRM, self.lease, self.confirmed_seq):
+            await self._has_committed(connection, self.confirmed_seq)
 
     def close(self) -> None:
         self._session.close()

@@ -1,0 +1,60 @@
+"""Uploads the objects that producers wait for. A failed PUT is retried, and a slow one is raced by another."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from ottla.cluster.data.tasks import Backoff
+from ottla.cluster.errors import StoreError
+from ottla.cluster.store import ObjectStore
+
+TIMEOUT_SECONDS: Final = 30.0
+"""After this long the broker surrenders its lease, because another may be able to reach the store."""
+MIN_HEDGE_SECONDS: Final = 0.25
+HEDGE_FACTOR: Final = 4
+"""A PUT is slow when it has taken this many times the average."""
+MAX_HEDGES: Final = 2
+_SMOOTHING: Final = 0.2
+
+
+class Uploader:
+    def __init__(self, store: ObjectStore) -> None:
+        self._store = store
+        self._loop = asyncio.get_running_loop()
+        self._average_seconds = MIN_HEDGE_SECONDS
+
+    async def upload(self, payload: bytes, new_key: Callable[[], str]) -> str:
+        """Store the payload and return its key. Raises `StoreError` after `TIMEOUT_SECONDS`.
+
+        Each racing PUT has its own key, so that an abandoned one cannot replace a committed object. If it completes,
+        it is collected as an orphan.
+        """
+        deadline = self._loop.time() + TIMEOUT_SECONDS
+        delay = max(self._average_seconds * HEDGE_FACTOR, MIN_HEDGE_SECONDS)
+        puts: list[asyncio.Task[str]] = []
+        try:
+            while True:
+                puts.append(self._loop.create_task(self._put(new_key(), payload, deadline)))
+                timeout = delay * len(puts) if len(puts) <= MAX_HEDGES else None
+                done, _ = await asyncio.wait(puts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+                if done:
+                    return min(done, key=lambda put: put.exception() is not None).result()
+        finally:
+            for put in puts:
+                put.cancel()
+
+    async def _put(self, key: str, payload: bytes, deadline: float) -> str:
+        backoff = Backoff("an upload")
+        while True:
+            started_at = self._loop.time()
+            try:
+                await self._store.put(key, payload)
+            except StoreError as error:
+                if self._loop.time() >= deadline:
+                    raise
+                await backoff.wait(error)
+            else:
+                self._average_seconds += (self._loop.time() - started_at - self._average_seconds) * _SMOOTHING
+                return key
