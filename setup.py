@@ -65,6 +65,7 @@ COMPILED: Final = (
     "broker/runtime/purgatory.py",
     "broker/runtime/time_slices.py",
     "broker/security/authorizer.py",
+    "broker/topics.py",
     "client/consumer/fetch_collector.py",
     "dialects/stream.py",
     "dialects/kafka/admission.py",

@@ -464,10 +464,15 @@ class Membership(Protocol):
     @property
     def node_id(self) -> int: ...
 
+    @property
+    def controller_id(self) -> int:
+        """The broker to which clients send admin requests. Any would do, but all brokers should name the same."""
+
     def leader_for(self, partition: TopicPartition) -> int:
         """Node id of the partition's leader, -1 when there is none."""
 
-    def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]: ...
+    def brokers(self, listener_name: str, *, fenced: bool = False) -> Sequence[BrokerEndpoint]:
+        """The live brokers, or with `fenced` those that are registered and may return."""
 
 
 class Syncable(Protocol):

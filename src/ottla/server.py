@@ -12,7 +12,6 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.readiness import readiness_problems
@@ -141,10 +140,9 @@ class Server:
         self._broker = self._new_broker(parts)
         await self._bind(self._broker)
         if self.control is not None:
-            await self._listen_for_peers(self.control)
+            await self._attach_cluster(self.control)
         await self._engine.activate(self._advertise())
-        self._broker.load_topics()
-        self._broker.load_coordinators()
+        self._broker.load()
         if self.control is not None:
             self.control.leadership.start(self._broker)
         if not self._is_read_only:
@@ -174,23 +172,25 @@ class Server:
             metadata=parts.metadata,
             membership=parts.membership,
             offload=self._offload,
-            create_peers=self._create_local_peers if parts.control is None else parts.control.create_peers,
-            leadership=None if parts.control is None else parts.control.leadership,
+            create_peers=parts.create_peers,
+            leadership=parts.leadership,
             timers=self.timers,
             health=parts.health,
             clock=self.clock,
             is_read_only=self._is_read_only,
         )
 
-    def _create_local_peers(self, broker: Broker) -> LocalPeers:
-        return LocalPeers(broker, self._offload.call_soon)
-
-    async def _listen_for_peers(self, control: ControlPlane) -> None:
+    async def _attach_cluster(self, control: ControlPlane) -> None:
+        """Add what only a cluster broker has: the gate for clients' requests, and the listener for its peers."""
+        from ottla.dialects.kafka.cluster_gate import ClusterGate
         from ottla.dialects.peer_listener import create_peer_listener, peer_hosts
 
+        self.admission.attach_last(ClusterGate(self.broker, control.leadership))
         bound, advertised = peer_hosts(self.config, self.listeners)
         port = self.config.integer("ottla.cluster.peer.port")
-        listener = create_peer_listener(self.broker, control.network.secrets.key_pair, control.network, self._offload)
+        listener = create_peer_listener(
+            self.broker, control.leadership, control.network.secrets.key_pair, control.network
+        )
         self._peer_listener = listener
         try:
             await listener.bind(bound, port)
@@ -255,7 +255,7 @@ class Server:
             await self.metrics.close()
         if self._broker is not None:
             self._engine.resign_coordinators(self._broker)
-            self._broker.close_coordinators()
+            self._broker.close()
         await self._engine.close()
         if self._broker is not None:
             self._broker.time_slices.close()

@@ -32,7 +32,9 @@ SET, DELETE = 0, 1
 
 
 def alter(broker: Broker, resource_type: ResourceType, name: str, *changes: tuple[str, int, str | None]) -> None:
-    (error,) = run_to_completion(broker.alter_configs([ConfigAlteration(resource_type, name, changes)])).result
+    (error,) = run_to_completion(
+        broker.administration.alter_configs([ConfigAlteration(resource_type, name, changes)])
+    ).result
     assert error is None, error
 
 
@@ -157,7 +159,7 @@ def test_a_broker_changes_its_own_settings_and_no_others() -> None:
     def check(broker: Broker) -> None:
         alter(broker, BROKER, "7", ("max.connections", SET, "9"))
         (error,) = run_to_completion(
-            broker.alter_configs([ConfigAlteration(BROKER, "1", [("max.connections", SET, "5")])])
+            broker.administration.alter_configs([ConfigAlteration(BROKER, "1", [("max.connections", SET, "5")])])
         ).result
         assert isinstance(error, InvalidRequest)
         assert broker.config.integer("max.connections") == 9

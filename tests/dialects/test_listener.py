@@ -58,7 +58,7 @@ class Client:
 
 def change(running: RunningBroker, key: str, value: str) -> None:
     (error,) = run_to_completion(
-        running.broker.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])])
+        running.broker.administration.alter_configs([ConfigAlteration(BROKER, "", [(key, SET, value)])])
     ).result
     assert error is None
 

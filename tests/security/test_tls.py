@@ -197,7 +197,9 @@ async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_i
 async def test_only_loadable_stores_can_be_changed_dynamically(room):
     def alter(values, operation=0):
         changes = [(f"listener.name.ssl.{name}", operation, text) for name, text in values.items()]
-        (error,), _ = run_to_completion(room.running.broker.alter_configs([ConfigAlteration(4, "1", changes)]))
+        (error,), _ = run_to_completion(
+            room.running.broker.administration.alter_configs([ConfigAlteration(4, "1", changes)])
+        )
         return error
 
     renewed = key_store(issue_certificate(CA, "renewed", LOCAL_HOSTS))

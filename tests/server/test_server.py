@@ -168,7 +168,9 @@ def test_chores_begin_with_the_settings_that_were_changed_before_the_start(tmp_p
         throttle = ("replica.alter.log.dirs.io.max.bytes.per.second", 0, "1")
         async with running_broker(settings) as running:
             broker = running.broker
-            run_to_completion(broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [throttle])]))
+            run_to_completion(
+                broker.administration.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [throttle])])
+            )
             broker.metadata.create_topics([NewTopic("t", 1, 1)])
             for _ in range(5):
                 broker.append(broker.partition("t", 0), memoryview(make_batch(value=b"x" * 100_000)))

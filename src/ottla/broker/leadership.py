@@ -1,228 +1,52 @@
-"""`Leadership`: makes a cluster broker's partitions and coordinator shards follow the metadata.
+"""`Leadership` decides which partitions and coordinator shards a broker serves.
 
-A partition that is assigned to this broker is loaded and then served. One that has to move is no longer served, is
-drained, and is then handed over in a metadata change.
+A single broker has `SoleLeadership`. A cluster's implementation is in `cluster/control/leadership.py`.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from dataclasses import dataclass
-from enum import Enum, auto
-from functools import partial
-from typing import Any, Final, Protocol
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
-from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.image import MetadataView, PartitionImage
-from ottla.broker.metadata.leaders import Term, decide_handover, must_move
-from ottla.broker.metadata.placement import eligible_brokers
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.lease import Lease
-from ottla.broker.runtime.shards import ShardSet
-from ottla.broker.runtime.time_slices import Steps, TimeSlices
-from ottla.broker.runtime.waiting import Promise, wait_for
-from ottla.clock import Clock, Timers
-from ottla.engine import Offload, SharedLog, Ticket
-from ottla.errors import KafkaError, RequestTimedOut
+from ottla.broker.runtime.time_slices import Steps
 
-BRIEF_WAIT_SECONDS: Final = 2.0
-"""How long a request waits for metadata or for a load, unless it has its own timeout."""
-RELOAD_SECONDS: Final = 10.0
-"""The delay before a partition that failed to load is tried again."""
-
-_log = logging.getLogger(__name__)
+if TYPE_CHECKING:
+    from ottla.broker.runtime.shards import ShardSet
 
 
-class Host(Protocol):
-    """The part of `Broker` that leadership controls."""
-
-    clock: Clock
-    timers: Timers
-    time_slices: TimeSlices
-    metadata: MetadataController
-
+class Leadership(Protocol):
     @property
-    def image(self) -> MetadataView: ...
+    def lease(self) -> Lease | None:
+        """What limits the right to serve; None if no other broker can take over."""
 
-    def partitions_of(self, topic: str) -> list[Partition]: ...
-
-    def find_shards(self, topic: str) -> ShardSet[Any] | None: ...
-
-    def on_leadership_lost(self, partition: Partition) -> None: ...
-
-
-class _Phase(Enum):
-    LOADING = auto()
-    SERVING = auto()
-    FAILED = auto()
-    LEAVING = auto()
-
-
-@dataclass(slots=True)
-class _Tenure:
-    """This broker's ownership of a partition in one leader epoch."""
-
-    partition: Partition
-    term: Term
-    phase: _Phase = _Phase.LOADING
-    drained: Ticket | None = None
-
-
-class Leadership:
-    """The partitions that this broker owns. Nothing is loaded before `start`."""
-
-    _broker: Host
-
-    def __init__(
-        self, log: SharedLog, lease: Lease, offload: Offload, refresh: Callable[[Callable[[bool], None]], None]
-    ) -> None:
-        """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
-        self.log = log
-        self.lease = lease
-        self._offload = offload
-        self._refresh = refresh
-        self._is_started = False
-        self._tenures: dict[Partition, _Tenure] = {}
-        self._waiters: dict[Promise[bool], None] = {}
-
-    def start(self, broker: Host) -> None:
-        self._broker = broker
-        self._is_started = True
-        self.follow(broker.image.topic_names())
-
-    @property
-    def owned_count(self) -> int:
-        return len(self._tenures)
-
-    def is_settled(self, partition: Partition) -> bool:
-        """Return False while this broker is loading the partition or handing it over."""
-        tenure = self._tenures.get(partition)
-        return tenure is None or tenure.phase in (_Phase.SERVING, _Phase.FAILED)
-
-    # -- waiting --
-
-    def catch_up(self) -> Steps[bool]:
-        """Replay all metadata that was committed before this call. Returns False if the database is unavailable."""
-        refreshed: Promise[bool] = Promise()
-        self._refresh(refreshed.resolve)
-        return (yield from refreshed.wait_until(self._broker.timers, self.deadline(), False))
-
-    def deadline(self, seconds: float = BRIEF_WAIT_SECONDS) -> float:
-        return self._broker.clock.monotonic() + seconds
-
-    def wait_until(self, condition: Callable[[], bool], deadline: float) -> Steps[bool]:
-        """Wait for a condition on leadership, metadata or the lease. Returns False at the deadline."""
-        while not condition():
-            changed: Promise[bool] = Promise()
-            self._waiters[changed] = None
-            if not (yield from changed.wait_until(self._broker.timers, deadline, False)):
-                self._waiters.pop(changed, None)
-                return False
-        return True
-
-    def wait_until_settled(self, partitions: Iterable[Partition], deadline: float) -> Steps[bool]:
-        for partition in partitions:
-            if not (yield from self.wait_until(partial(self.is_settled, partition), deadline)):
-                return False
-        return True
-
-    def notify(self) -> None:
-        """Have all waiters check their conditions, once the current change is complete."""
-        waiters, self._waiters = self._waiters, {}
-        for waiter in waiters:
-            self._offload.call_soon(partial(waiter.resolve, True))
-
-    # -- following the metadata --
-
-    def follow(self, names: Iterable[str]) -> None:
-        """Bring the partitions of these topics in line with the metadata and the lease."""
-        if not self._is_started:
-            return
-        broker = self._broker
-        eligible = eligible_brokers(broker.image)
-        leaving = []
-        images = [image for name in names if (image := broker.image.topic(name)) is not None]
-        for image in sorted(images, key=lambda one: not one.is_internal):  # coordinators load first
-            for partition, wanted in zip(broker.partitions_of(image.name), image.partitions, strict=True):
-                tenure = self._follow(partition, wanted)
-                if tenure is not None and tenure.phase is not _Phase.LEAVING and must_move(wanted, eligible):
-                    tenure.phase = _Phase.LEAVING
-                    self._stop_serving(partition)
-                    tenure.drained = self.log.resign(partition.topic_partition)
-                    leaving.append(tenure)
-        if leaving:
-            broker.time_slices.run(self._hand_over(leaving), lambda _: None, _log_failure)
-        self.notify()
+    def adopt(self, partition: Partition) -> None:
+        """Take charge of a new `Partition` object, which is served unless this call says otherwise."""
 
     def forget(self, partition: Partition) -> None:
-        """End the ownership of a partition that was handed over, lost or deleted."""
-        if self._tenures.pop(partition, None) is not None:
-            self._stop_serving(partition)
+        """Stop serving a partition whose topic was deleted."""
 
-    def _follow(self, partition: Partition, wanted: PartitionImage) -> _Tenure | None:
-        is_owned = wanted.leader == self._broker.image.node_id and self.lease.incarnation_id is not None
-        is_new_epoch = wanted.leader_epoch != partition.leader_epoch
-        partition.leader_id, partition.leader_epoch = wanted.leader, wanted.leader_epoch
-        if is_new_epoch or not is_owned:
-            self.forget(partition)
-        if is_owned and partition not in self._tenures:
-            term = Term(partition.topic_id, wanted.partition, wanted.leader_epoch)
-            self._tenures[partition] = _Tenure(partition, term)
-            self._load(self._tenures[partition])
-        return self._tenures.get(partition)
+    def open_shards(self, shards: ShardSet[Any], partitions: Sequence[Partition]) -> None:
+        """Have a coordinator topic's shards loaded whenever this broker leads their partitions. Idempotent."""
 
-    def _is_wanted(self, tenure: _Tenure) -> bool:
-        return self._tenures.get(tenure.partition) is tenure and tenure.phase is not _Phase.LEAVING
-
-    def _load(self, tenure: _Tenure) -> None:
-        if not self._is_wanted(tenure):
-            return
-        loaded = self.log.lead(tenure.partition.topic_partition, tenure.term.leader_epoch)
-        loaded.on_done(partial(self._on_loaded, tenure, loaded))
-        if (shards := self._shards_of(tenure.partition)) is not None:
-            shards.expect(tenure.term.partition)
-
-    def _on_loaded(self, tenure: _Tenure, loaded: Ticket) -> None:
-        if not self._is_wanted(tenure):
-            return
-        partition = tenure.partition
-        if loaded.error is None:
-            tenure.phase = _Phase.SERVING
-            partition.is_led = True
-            if (shards := self._shards_of(partition)) is not None:
-                shards.load(tenure.term.partition, tenure.term.leader_epoch)
-        else:
-            _log.error("cannot load %s, will retry: %s", partition.topic_partition, loaded.error)
-            tenure.phase = _Phase.FAILED
-            self._stop_serving(partition)
-            self._broker.timers.call_at(self.deadline(RELOAD_SECONDS), partial(self._load, tenure))
-        partition.load_error = loaded.error
-        self.notify()
-
-    def _stop_serving(self, partition: Partition) -> None:
-        partition.is_led = False
-        partition.load_error = None
-        if (shards := self._shards_of(partition)) is not None:
-            shards.unload(partition.topic_partition.partition)
-        self._broker.on_leadership_lost(partition)
-
-    def _shards_of(self, partition: Partition) -> ShardSet[Any] | None:
-        return self._broker.find_shards(partition.topic_partition.topic)
-
-    def _hand_over(self, tenures: list[_Tenure]) -> Steps[None]:
-        drained = []
-        for tenure in tenures:
-            with suppress(KafkaError):  # the topic was deleted, or the lease is lost and the partition fails over
-                yield from wait_for(tenure.drained)
-                drained.append(tenure)
-        metadata = self._broker.metadata
-        while terms := [one.term for one in drained if self._tenures.get(one.partition) is one]:
-            with suppress(RequestTimedOut):
-                yield from metadata.change(partial(decide_handover, metadata.view, terms))
-                _log.info("handed over %d partition(s)", len(terms))
+    def wait_until_loaded(self, partitions: Sequence[Partition]) -> Steps[None]:
+        """Wait briefly for those of the partitions that this broker is loading."""
 
 
-def _log_failure(error: Exception) -> None:
-    _log.error("a handover failed; restart this broker to release its partitions", exc_info=error)
+class SoleLeadership:
+    """Leads every partition from its creation to its deletion."""
+
+    lease = None
+
+    def adopt(self, partition: Partition) -> None:
+        pass
+
+    def forget(self, partition: Partition) -> None:
+        pass
+
+    def open_shards(self, shards: ShardSet[Any], partitions: Sequence[Partition]) -> None:
+        shards.load_all([partition.leader_epoch for partition in partitions])
+
+    def wait_until_loaded(self, partitions: Sequence[Partition]) -> Steps[None]:
+        yield from ()

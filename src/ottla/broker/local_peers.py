@@ -37,7 +37,7 @@ class LocalPeers:
         self._deliver(self._broker.participant.write_markers(marker, partitions), reply)
 
     def share_state(self, call: StateCall, reply: StateReply) -> None:
-        self._deliver(self._broker.share_coordinator.serve(call), reply)
+        self._deliver(self._broker.coordinators.share_state.serve(call), reply)
 
     def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
         self._call_soon(lambda: reply(self._end_offset(partition)))

@@ -1,10 +1,9 @@
-"""Where brokers and partition leaders are, for a single broker and for a cluster."""
+"""The addresses of a single broker, which leads every partition."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ottla.broker.metadata.image import NO_LEADER, MetadataView
 from ottla.engine import BrokerEndpoint
 from ottla.model import TopicPartition
 
@@ -23,6 +22,10 @@ class LocalMembership:
     def node_id(self) -> int:
         return self._node_id
 
+    @property
+    def controller_id(self) -> int:
+        return self._node_id
+
     def advertise(self, listener_name: str, host: str, port: int) -> None:
         """Advertise this broker as `host:port` to clients of the listener."""
         self._endpoints[listener_name] = BrokerEndpoint(self._node_id, host, port, self._rack)
@@ -30,32 +33,6 @@ class LocalMembership:
     def leader_for(self, partition: TopicPartition) -> int:
         return self._node_id
 
-    def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]:
+    def brokers(self, listener_name: str, *, fenced: bool = False) -> Sequence[BrokerEndpoint]:
         endpoint = self._endpoints.get(listener_name)
-        return () if endpoint is None else (endpoint,)
-
-
-class ClusterMembership:
-    """The `engine.Membership` of a cluster broker, read from the metadata."""
-
-    __slots__ = ("_view",)
-
-    def __init__(self, view: MetadataView) -> None:
-        self._view = view
-
-    @property
-    def node_id(self) -> int:
-        return self._view.node_id
-
-    def leader_for(self, partition: TopicPartition) -> int:
-        topic = self._view.topic(partition.topic)
-        found = None if topic is None else topic.find_partition(partition.partition)
-        return NO_LEADER if found is None else found.leader
-
-    def brokers(self, listener_name: str) -> Sequence[BrokerEndpoint]:
-        return sorted(
-            BrokerEndpoint(broker.node_id, listener.host, listener.port, broker.rack)
-            for broker in self._view.brokers()
-            for listener in broker.listeners
-            if listener.name == listener_name and not broker.is_fenced
-        )
+        return () if endpoint is None or fenced else (endpoint,)

@@ -129,7 +129,7 @@ def unknown_read(error: KafkaError) -> PartitionRead:
 
 
 class Partition:
-    """One partition. A single broker leads all of them; in a cluster, `Leadership` maintains which are led."""
+    """One partition. `Leadership` maintains whether this broker leads it."""
 
     __slots__ = (
         "_log",

@@ -15,6 +15,7 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
+from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.peer_identity import MECHANISM
 from ottla.config.broker_config import BrokerConfig
 from ottla.dialects.connection_gate import ConnectionGate
@@ -25,12 +26,10 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
-from ottla.dialects.kafka.router import Router
 from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.tls import TlsDialect
 from ottla.dialects.work_queue import WorkQueue
-from ottla.engine import Offload
 from ottla.errors import NetworkException
 from ottla.protocol.apis import ApiKey
 from ottla.security.sasl.scram import CredentialStore, ScramServer
@@ -71,8 +70,11 @@ def peer_hosts(config: BrokerConfig, listeners: Sequence[Listener]) -> tuple[str
     return bound, None if advertised in ("", *LOCAL_HOSTS) else advertised
 
 
-def create_peer_listener(broker: Broker, key_pair: KeyPair, peers: CredentialStore, offload: Offload) -> Listener:
+def create_peer_listener(
+    broker: Broker, leadership: ClusterLeadership, key_pair: KeyPair, peers: CredentialStore
+) -> Listener:
     """Return the unbound listener."""
+    offload = broker.offload
     config = BrokerConfig.from_properties(
         {
             "listeners": "PEER://localhost:0",
@@ -87,7 +89,7 @@ def create_peer_listener(broker: Broker, key_pair: KeyPair, peers: CredentialSto
     )
     timers, clock, workers = broker.timers, broker.clock, WorkQueue(offload)
     mechanisms = {MECHANISM: ServerMechanism(partial(ScramServer, MECHANISM, peers), 0)}
-    sasl = SaslDialect(_PeerDialect(broker), mechanisms, workers)
+    sasl = SaslDialect(_PeerDialect(broker, leadership), mechanisms, workers)
     return Listener(
         config.listeners[0].name,
         TlsDialect(sasl, ServerTls(config, config.listeners[0]), broker, workers),
@@ -101,16 +103,20 @@ def create_peer_listener(broker: Broker, key_pair: KeyPair, peers: CredentialSto
 
 
 class _PeerDialect(KafkaDialect):
-    def _attach_interceptors(self) -> None:
+    def __init__(self, broker: Broker, leadership: ClusterLeadership) -> None:
+        super().__init__(broker)
         self.router.pipelined = PEER_APIS
-        self.router.admission.attach(_PeerRequests(self.router))
+        self.router.admission.attach(_PeerRequests(leadership))
+
+    def _attach_interceptors(self) -> None:
+        """Attach none of those for clients."""
 
 
 class _PeerRequests(Interceptor):
     """Admits only inter-broker requests, and runs those of a connection concurrently so that they share commits."""
 
-    def __init__(self, router: Router) -> None:
-        self._router = router
+    def __init__(self, leadership: ClusterLeadership) -> None:
+        self._leadership = leadership
         self._numbers = count()
         self._connections: dict[RequestContext, int] = {}
         self._latest: dict[tuple[str | None, int], int] = {}  # the newest connection, by broker and API
@@ -138,12 +144,12 @@ class _PeerRequests(Interceptor):
         return deferred
 
     def _handle(self, exchange: Exchange) -> Steps[Settled]:
-        leadership, header = exchange.context.broker.leadership, exchange.header
-        assert leadership is not None and exchange.request is not None
+        header = exchange.header
+        assert exchange.request is not None
         # Markers must stay in order, so they do not wait. Their sender distrusts "unknown topic" instead.
-        if header.api_key != ApiKey.WRITE_TXN_MARKERS and not (yield from leadership.catch_up()):
+        if header.api_key != ApiKey.WRITE_TXN_MARKERS and not (yield from self._leadership.catch_up()):
             return error_response(exchange.request, header.api_version, NetworkException())
-        return (yield from run_handler(exchange, self._router))
+        return (yield from run_handler(exchange))
 
 
 def _complete(deferred: DeferredResponse, result: Settled) -> None:

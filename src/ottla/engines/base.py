@@ -6,8 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 from ottla.broker.broker import Broker
+from ottla.broker.leadership import Leadership, SoleLeadership
+from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
+from ottla.broker.runtime.peers import Peers
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
 from ottla.health import Health
 
@@ -23,8 +26,12 @@ class StartError(Exception):
     """Startup failed. The message gives the reason in one line."""
 
 
+def _local_peers(broker: Broker) -> Peers:
+    return LocalPeers(broker, broker.offload.call_soon)
+
+
 class EngineParts(NamedTuple):
-    """What an engine contributes to a `Broker`."""
+    """What an engine contributes to a `Broker`. The defaults are those of a single broker."""
 
     log: RecordLog
     directories: LogDirectories
@@ -32,6 +39,8 @@ class EngineParts(NamedTuple):
     metadata: MetadataController
     membership: Membership
     health: Health
+    leadership: Leadership = SoleLeadership()
+    create_peers: Callable[[Broker], Peers] = _local_peers
     control: ControlPlane | None = None
     """Set for a cluster broker."""
 

@@ -71,6 +71,8 @@ class ClusterEngine:
             metadata=self.control.metadata,
             membership=self.control.membership,
             health=self.health,
+            leadership=self.control.leadership,
+            create_peers=self.control.create_peers,
             control=self.control,
         )
 

@@ -60,7 +60,7 @@ def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPa
 
 def _share_lag(broker: Broker, group: ShareGroup, topic: str | None) -> dict[TopicPartition, int]:
     known = {*group.subscribed_topics(), *map(broker.topic_name, group.partitions.topic_ids)}
-    shards, lags = broker.share_coordinator.shards, {}
+    shards, lags = broker.coordinators.share_state.shards, {}
     for name in [name for name in user_topics(broker) if name in known] if topic is None else [topic]:
         for number, partition in enumerate(get_partitions(broker, name)):
             key = ShareKey(group.group_id, partition.topic_id, number)

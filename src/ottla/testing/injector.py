@@ -236,7 +236,7 @@ class FaultInjector:
             self._host.intercept(self._requests)
             if rule.covers(ApiKey.FETCH) and self._host.is_running:
                 # A fetch that is already waiting would deliver the next records in spite of the fault.
-                self._host.call(lambda broker: broker.finish_fetches())
+                self._host.call(lambda broker: broker.fetches.finish_all())
         return rule.fault
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.broker.broker import Broker, Topic
+from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import USE_DEFAULT, NewTopic
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
+from ottla.broker.topics import Topic
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigError

@@ -40,7 +40,7 @@ def plan(*entries: FetchEntry, max_wait_ms: int = 500, min_bytes: int = 1, max_b
 
 def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
     """Fetch what must be answered at once."""
-    result = running.broker.fetch(wanted, _never)
+    result = running.broker.fetches.fetch(wanted, _never)
     assert isinstance(result, list)
     return result
 
@@ -48,7 +48,7 @@ def now(running: RunningBroker, wanted: FetchPlan) -> Reads:
 def later(running: RunningBroker, wanted: FetchPlan) -> tuple[list[Reads], Waiting[FetchPlan]]:
     """Fetch what must wait; the list gets the answer."""
     answers: list[Reads] = []
-    result = running.broker.fetch(wanted, answers.append)
+    result = running.broker.fetches.fetch(wanted, answers.append)
     assert isinstance(result, Waiting)
     return answers, result
 
@@ -195,7 +195,7 @@ def test_what_was_read_to_tell_that_a_wait_is_over_is_the_answer() -> None:
             return running.broker.partition(TOPIC, wanted.partition)
 
         purgatory: Purgatory[FetchPlan] = Purgatory(running.broker.timers)
-        fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock)
+        fetching = FetchReader(running.broker.node_id, find, purgatory, running.broker.clock, 1 << 30)
         answers: list[Reads] = []
         assert isinstance(fetching.fetch(plan(entry(0), min_bytes=2 * SIZE), answers.append), Waiting)
         for number in (1, 2):
@@ -360,7 +360,7 @@ def test_a_follower_that_names_the_leader_epoch_is_told_that_it_is_unknown() -> 
 def test_what_is_appended_while_a_long_plan_is_read_ends_its_wait() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), max_wait_ms=30_000)
-        steps = running.broker.fetch_in_steps(wanted, lambda: None)
+        steps = running.broker.fetches.fetch_in_steps(wanted, lambda: None)
 
         next(steps)
         append(running, b"one")
@@ -376,7 +376,7 @@ def test_a_long_plan_waits_on_where_too_little_is_appended_while_it_is_read() ->
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), min_bytes=2 * SIZE)
         ready: list[bool] = []
-        steps = running.broker.fetch_in_steps(wanted, lambda: ready.append(True))
+        steps = running.broker.fetches.fetch_in_steps(wanted, lambda: ready.append(True))
 
         next(steps)
         append(running, b"one")

@@ -167,7 +167,7 @@ async def test_deleted_records_and_topics(room):
     fetch = await waiting_fetch(worker)
     await queue.call("DELETE_TOPICS", topics=[{"name": "q"}], timeout_ms=5000)
     assert (await fetch, await worker.fetch()) == ("UNKNOWN_TOPIC_OR_PARTITION", "UNKNOWN_TOPIC_ID")
-    assert not room.running.broker.share_coordinator.shards.get(0)._entries
+    assert not room.running.broker.coordinators.share_state.shards.get(0)._entries
     assert not room.running.broker.groups.find("q").partitions.topic_ids
 
 

@@ -78,6 +78,6 @@ def test_directories_of_the_first_release_gain_transactions(tmp_path):
                 producer = await WireProducer(room, protocol).init()
                 await producer.write(protocol.encode())
                 await producer.end(True)
-            return await committed(room), room.running.broker.features["transaction.version"]
+            return await committed(room), room.running.broker.metadata.features["transaction.version"]
 
     assert asyncio.run(run(unpack(RELEASED, tmp_path)[0])) == ([b"kip-98", b"kip-890"], 2)

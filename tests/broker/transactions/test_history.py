@@ -59,7 +59,7 @@ class UnreliableCluster(SimulatedBroker):
                 call(reply)
 
     async def fail(self):
-        shards = self.server.broker.shards_of(self.dice.choice((OFFSETS_TOPIC, TRANSACTION_TOPIC)))
+        shards = self.server.broker.coordinators.shards_of(self.dice.choice((OFFSETS_TOPIC, TRANSACTION_TOPIC)))
         partition = self.dice.randrange(shards.partition_count)
         shards.unload(partition)
         await asyncio.sleep(0.05)

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from ottla.broker.leadership import Leadership
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.transactions import shard
 from ottla.broker.transactions.markers import NEEDS_NO_MARKER
@@ -13,6 +12,7 @@ from ottla.broker.transactions.state import Status
 from ottla.cluster.control import peers
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import EPOCH_MARGIN, PRODUCER_ID_MARGIN, accept_loss
+from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.metadata_log import Proposal
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.services import open_services
@@ -80,7 +80,7 @@ async def test_a_replaced_coordinator_does_not_return_old_offsets(nodes):
 
 
 def refuse_immediately(patch):
-    patch.setattr(Leadership, "is_settled", lambda *_: True)
+    patch.setattr(ClusterLeadership, "is_settled", lambda *_: True)
 
 
 @control(refuse_immediately, AssertionError, "stranded")

@@ -287,7 +287,7 @@ def test_a_fetch_that_waits_is_woken_by_a_jafka_client(run: Any) -> None:
         await client.tell(produce("t", 0, b""))
         entry = FetchEntry("t", ZERO_TOPIC_ID, 0, 0, 1000)
         woken: asyncio.Future[list[PartitionRead]] = asyncio.get_running_loop().create_future()
-        found = running.broker.fetch(FetchPlan([entry], 60_000, 1, 1000), woken.set_result)
+        found = running.broker.fetches.fetch(FetchPlan([entry], 60_000, 1, 1000), woken.set_result)
         assert isinstance(found, Waiting)
         await client.tell(PRODUCE_HELLO)
         (read,) = await asyncio.wait_for(woken, SECONDS)

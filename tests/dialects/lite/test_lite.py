@@ -215,7 +215,7 @@ WAIT_FOR_TWO = f"0004 {EVENTS} 00000000 0000000000000003 00001388 00000002 00001
 
 
 async def until_waiting(running: RunningBroker) -> None:
-    while not len(running.broker._purgatory):
+    while not len(running.broker.fetches._purgatory):
         await asyncio.sleep(0)
 
 
@@ -265,7 +265,7 @@ def test_who_hangs_up_waits_no_more(run: Any) -> None:
         await until_waiting(running)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         writer.transport.abort()
-        while len(running.broker._purgatory):
+        while len(running.broker.fetches._purgatory):
             await asyncio.sleep(0)
 
     run(test)

@@ -129,7 +129,7 @@ class ValueFetch:
         if count >= self._min_count or self._left_bytes <= 0 or wait_ms <= 0:
             return False
         entry = FetchEntry(self._partition.topic, ZERO_TOPIC_ID, self._partition.partition, self._offset, CHUNK_BYTES)
-        found = self._broker.fetch(FetchPlan([entry], wait_ms, 1, CHUNK_BYTES), self._wake)
+        found = self._broker.fetches.fetch(FetchPlan([entry], wait_ms, 1, CHUNK_BYTES), self._wake)
         if not isinstance(found, Waiting):  # an offset beyond the end
             _release(found)
             return False

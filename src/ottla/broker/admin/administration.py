@@ -1,4 +1,4 @@
-"""Administrative operations on users, quotas, features, replicas, log directories and the quorum."""
+"""Administrative operations on configurations, users, quotas, features, replicas, log directories and the quorum."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from ottla.acls import Acl, AclFilter
+from ottla.broker.admin.loggers import alter_logger_resources
 from ottla.broker.metadata.alter_acls import (
     CreateAclsResults,
     DeleteAclsResults,
@@ -14,6 +15,7 @@ from ottla.broker.metadata.alter_acls import (
     match_acls,
 )
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults, decide_alter_client_quotas
+from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 from ottla.broker.metadata.alter_scram_users import CredentialAlteration, ScramResults, decide_alter_scram_users
 from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter
 from ottla.broker.metadata.controller import MetadataController
@@ -59,6 +61,22 @@ class Administration:
             min_insync_replicas=self._metadata.settings.layers.broker.integer("min.insync.replicas"),
         )
         return self._metadata.change(decide, validate_only=validate_only)
+
+    def alter_configs(
+        self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
+    ) -> Steps[Committed[AlterConfigsResults]]:
+        """Change logger levels in memory and all other configurations in the metadata log.
+
+        The result has one entry per alteration, in order, and None means success. Raises `KafkaStorageError`.
+        """
+        for_loggers = [one for one in alterations if one.is_for_loggers]
+        committed = yield from self._metadata.alter_configs_in_steps(
+            [one for one in alterations if not one.is_for_loggers], validate_only=validate_only
+        )
+        recorded = iter(committed.result)
+        logged = iter(alter_logger_resources(for_loggers, self._metadata.view.node_id, validate_only=validate_only))
+        results = [next(logged if one.is_for_loggers else recorded) for one in alterations]
+        return Committed(results, committed.ticket)
 
     def unregister_broker(self, broker_id: int) -> Steps[Committed[None]]:
         """Unregister a broker. Raises `BrokerIdNotRegistered`, `InvalidRequest` or `KafkaStorageError`."""

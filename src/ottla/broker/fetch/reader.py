@@ -126,11 +126,13 @@ class DelayedFetch:
 class FetchReader:
     """Reads plans, and delays those that find too little data."""
 
-    __slots__ = ("_clock", "_find_partition", "_node_id", "_purgatory", "_watches")
+    __slots__ = ("_clock", "_find_partition", "_max_bytes", "_node_id", "_purgatory", "_watches")
 
     def __init__(
-        self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[FetchPlan], clock: Clock
+        self, node_id: int, find_partition: FindPartition, purgatory: Purgatory[FetchPlan], clock: Clock, max_bytes: int
     ) -> None:
+        """`max_bytes` limits every response, whatever its plan asks for."""
+        self._max_bytes = max_bytes
         self._node_id = node_id
         self._find_partition = find_partition
         self._purgatory = purgatory
@@ -140,7 +142,7 @@ class FetchReader:
 
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
         """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
-        plan.tracker.begin(plan)
+        self._begin(plan)
         first = self._read(_Pass(plan, may_wait=True))
         if first.must_wait:
             return self._wait(plan, DelayedFetch(self, first, partial(self._reply, plan, reply)))
@@ -151,7 +153,7 @@ class FetchReader:
         self, plan: FetchPlan, ready: Callable[[], None]
     ) -> Steps[list[PartitionRead] | Waiting[FetchPlan]]:
         """As `fetch`, for long plans. After a wait, `ready` is called and must run `read_in_steps`."""
-        plan.tracker.begin(plan)
+        self._begin(plan)
         first = _Pass(plan, may_wait=True)
         while self._read_step(first):
             yield
@@ -170,6 +172,15 @@ class FetchReader:
             yield
         plan.close()
         return last.reads
+
+    def finish_all(self) -> None:
+        """Respond to every waiting fetch with what is available now."""
+        self._purgatory.finish_all()
+
+    def _begin(self, plan: FetchPlan) -> None:
+        plan.max_bytes = min(plan.max_bytes, self._max_bytes)
+        plan.min_bytes = min(plan.min_bytes, plan.max_bytes)
+        plan.tracker.begin(plan)
 
     def _wait(self, plan: FetchPlan, delayed: DelayedFetch) -> Waiting[FetchPlan]:
         waiting = self._purgatory.wait(delayed, (plan,), self._clock.monotonic() + plan.max_wait_ms / 1000)

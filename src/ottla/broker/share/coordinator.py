@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.shards import ShardServices, ShardSet
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import wait_for, when_available
+from ottla.broker.runtime.waiting import when_available
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.shard import ShareServices, ShareShard
 from ottla.engine import Shard
@@ -16,8 +18,11 @@ from ottla.errors import FencedLeaderEpoch, FencedStateEpoch, InvalidRequest, Ka
 class ShareCoordinator:
     """Serves the share partitions whose keys hash to this broker's partitions of `__share_group_state`."""
 
-    def __init__(self, broker: ShareHost, runtime: ShardServices, *, is_read_only: bool) -> None:
+    def __init__(
+        self, broker: ShareHost, runtime: ShardServices, create_topic: Callable[[], Steps[None]], *, is_read_only: bool
+    ) -> None:
         self._broker = broker
+        self._create_topic = create_topic
         services = ShareServices(
             broker.clock,
             broker.metadata.settings,
@@ -33,7 +38,7 @@ class ShareCoordinator:
             if not self.shards.partition_count:
                 if call.operation is not StateOperation.INITIALIZE:
                     return self._check(call, None)
-                yield from wait_for((yield from self._broker.create_coordinator_topic(SHARE_GROUP_STATE_TOPIC)))
+                yield from self._create_topic()
             shard = self.shards.for_key(call.key.coordinator_key)
             state = self._apply(shard, call, self._check(call, shard.find(call.key)))
             yield from shard.log.wait_durable()

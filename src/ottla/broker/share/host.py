@@ -9,10 +9,11 @@ from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
-from ottla.broker.runtime.time_slices import Steps, TimeSlices
+from ottla.broker.runtime.time_slices import TimeSlices
+from ottla.broker.topics import Topics
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import Offload, Ticket
+from ottla.engine import Offload
 
 
 class ShareHost(Protocol):
@@ -21,6 +22,7 @@ class ShareHost(Protocol):
     time_slices: TimeSlices
     offload: Offload
     metadata: MetadataController
+    topics: Topics
 
     @property
     def config(self) -> BrokerConfig: ...
@@ -32,10 +34,6 @@ class ShareHost(Protocol):
 
     def partitions_of(self, topic: str) -> list[Partition]: ...
 
-    def persist_leader_epoch(self, partition: Partition) -> None: ...
-
     def check_writable(self) -> None: ...
-
-    def create_coordinator_topic(self, name: str) -> Steps[Ticket | None]: ...
 
     def share_calls(self, is_wanted: Callable[[], bool]) -> PeerCalls: ...

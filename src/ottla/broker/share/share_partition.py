@@ -92,7 +92,7 @@ class SharePartition:
             self._spawn(self._load() if self._window.start_offset == UNSET else self._verify())
 
     def _load(self) -> Steps[None]:
-        self._broker.persist_leader_epoch(self.partition)
+        self._broker.topics.persist_leader_epoch(self.partition)
         call = StateCall(StateOperation.READ, self.key, ShareState(leader_epoch=self.leader_epoch))
         (stored,) = yield from self._calls.state([call])
         if isinstance(stored, KafkaError):  # clients retry only a few errors

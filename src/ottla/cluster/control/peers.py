@@ -168,7 +168,7 @@ class ClusterPeers(LocalPeers):
         return None if leader in (NO_LEADER, self._broker.node_id) else leader
 
     def _remote_coordinator(self, topic: str, key: str) -> int | None:
-        shards = self._broker.shards_of(topic)
+        shards = self._broker.coordinators.shards_of(topic)
         return self._remote_leader(TopicPartition(topic, shards.partition_of(key))) if shards.partition_count else None
 
 

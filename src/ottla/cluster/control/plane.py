@@ -15,8 +15,6 @@ from typing import Final, Protocol
 from uuid import UUID, uuid4
 
 from ottla.broker.broker import Broker
-from ottla.broker.leadership import Leadership
-from ottla.broker.membership import ClusterMembership
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.leaders import decide_fence, decide_join, decide_shutdown
@@ -28,7 +26,9 @@ from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.controller import POLL_SECONDS, SharedController
 from ottla.cluster.control.halt import Regression, check_active, halt
+from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.leases import LeaseKeeper
+from ottla.cluster.control.membership import ClusterMembership
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
@@ -74,7 +74,7 @@ class ControlPlane:
         self.metadata = SharedController(services.database.session(), self._identity, config, self._on_replayed)
         self._view = self.metadata.view
         self.membership = ClusterMembership(self._view)
-        self.leadership = Leadership(log, self._lease, offload, self.metadata.refresh)
+        self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh)
         timeout_ms = config.integer("ottla.cluster.lease.ms")
         self._keeper = LeaseKeeper(services.database.session(), self._view, self, timeout_ms)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)

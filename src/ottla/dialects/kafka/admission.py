@@ -30,6 +30,7 @@ class Exchange:
         self.request_bytes = request_bytes
         self.request: Message | None = None
         """Set if interceptors saw the request. Its record bytes are valid only during `on_request`."""
+        self.handler: Handler | None = None
         self.is_observed = False
         """Whether interceptors see the response."""
         self.started_at = 0.0
@@ -53,10 +54,14 @@ class Exchange:
         self.started_at = self.context.broker.clock.monotonic()
         self.context.last_denial = None
 
-    def run_timed(self, handle: Handler) -> HandlerResult:
-        """Call the request's handler and measure it, in real time even if the broker's clock is simulated."""
+    def handle(self) -> HandlerResult:
+        """Call the request's handler. It is measured in real time even if the broker's clock is simulated."""
+        handler = self.handler
+        assert handler is not None
+        if not self.is_timed:
+            return handler(self.request, self.context)
         started_at = perf_counter()
-        result = handle(self.request, self.context)
+        result = handler(self.request, self.context)
         self.handler_seconds += perf_counter() - started_at
         return self._timed_steps(result) if isinstance(result, Generator) else result
 

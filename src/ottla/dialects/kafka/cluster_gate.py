@@ -15,16 +15,15 @@ from operator import attrgetter
 from typing import Any, Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.leadership import BRIEF_WAIT_SECONDS, Leadership
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.cluster.control.leadership import BRIEF_WAIT_SECONDS, ClusterLeadership
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce import copy_records
 from ottla.dialects.kafka.leader_hints import add_leader_hints
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settled, map_in_steps
-from ottla.dialects.kafka.router import Router
 from ottla.engine import Ticket
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.apis import ApiKey
@@ -62,11 +61,10 @@ _PARTITION_FIELDS: Final[dict[int, tuple[str, str, str, str]]] = {
 class ClusterGate(Interceptor):
     """Calls the handler itself after a wait, so it must be attached last."""
 
-    def __init__(self, broker: Broker, leadership: Leadership, router: Router) -> None:
+    def __init__(self, broker: Broker, leadership: ClusterLeadership) -> None:
         self._broker = broker
         self._leadership = leadership
         self._lease = leadership.lease
-        self._router = router
         self._backpressure: Ticket | None = None
 
     def allows_fast_path(self, context: RequestContext) -> bool:
@@ -95,16 +93,16 @@ class ClusterGate(Interceptor):
     def _handle_when_current(self, exchange: Exchange) -> Steps[Settled]:
         if self._lease.is_valid():
             yield from self._leadership.catch_up()
-        return (yield from run_handler(exchange, self._router))
+        return (yield from run_handler(exchange))
 
     def _handle_when_renewed(self, exchange: Exchange) -> Steps[Settled]:
         if not (yield from self._leadership.wait_until(self._lease.is_valid, self._leadership.deadline())):
             raise CloseConnection
-        return (yield from run_handler(exchange, self._router))
+        return (yield from run_handler(exchange))
 
     def _handle_when_loaded(self, exchange: Exchange) -> Steps[Settled]:
         yield from self._wait_for_partitions(exchange, self._leadership.deadline())
-        return (yield from run_handler(exchange, self._router))
+        return (yield from run_handler(exchange))
 
     def _produce_when_ready(self, exchange: Exchange, request: ProduceRequest) -> Steps[Settled]:
         leadership, incarnation_id = self._leadership, self._lease.incarnation_id
@@ -117,7 +115,7 @@ class ClusterGate(Interceptor):
 
         while (yield from self._wait_for_partitions(exchange, deadline)) and not was_fenced():
             if self._accepts_records():
-                return (yield from run_handler(exchange, self._router))
+                return (yield from run_handler(exchange))
             if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):
                 break
         exchange.closes_connection = True
@@ -156,10 +154,9 @@ class ClusterGate(Interceptor):
                 yield known[number] if 0 <= number < len(known) else None
 
 
-def run_handler(exchange: Exchange, router: Router) -> Steps[Settled]:
+def run_handler(exchange: Exchange) -> Steps[Settled]:
     """Handle a request that an interceptor has held back."""
-    handle = router.known[exchange.header.api_key].handle
-    result = exchange.run_timed(handle) if exchange.is_timed else handle(exchange.request, exchange.context)
+    result = exchange.handle()
     return (yield from result) if isinstance(result, Generator) else result
 
 

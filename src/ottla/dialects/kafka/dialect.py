@@ -39,10 +39,6 @@ class KafkaDialect:
 
     def _attach_interceptors(self) -> None:
         broker = self._broker
-        if broker.leadership is not None:
-            from ottla.dialects.kafka.cluster_gate import ClusterGate
-
-            self.router.admission.attach_last(ClusterGate(broker, broker.leadership, self.router))
         if broker.authorizer is not None:
             from ottla.dialects.kafka.authorization import Authorization
 

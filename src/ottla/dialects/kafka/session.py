@@ -341,14 +341,12 @@ class KafkaSession:
     def _dispatch(self, exchange: Exchange, route: Route, request: Message) -> HandlerResult:
         """Call the handler, unless an interceptor responds instead."""
         if self._admission.is_active:
+            exchange.handler = route.handle
             response = self._admission.on_request(exchange, request)
             if exchange.delay_seconds:
                 deadline = exchange.started_at + exchange.delay_seconds
                 self._delay = self._context.broker.timers.call_at(deadline, partial(self._end_delay, exchange))
-            if response is not None:
-                return response
-            if exchange.is_timed:
-                return exchange.run_timed(route.handle)
+            return exchange.handle() if response is None else response
         return route.handle(request, self._context)
 
     def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:

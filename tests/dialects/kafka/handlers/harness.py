@@ -49,8 +49,7 @@ class Bench:
             clock=self.clock,
             offload=disk or ManualOffload(),
         )
-        self.broker.load_topics()
-        self.broker.load_coordinators()
+        self.broker.load()
 
     def context(self, version: int) -> RequestContext:
         return RequestContext(self.broker, Peer(LISTENER, "localhost", 50_000), api_version=version)

@@ -242,13 +242,13 @@ def test_features_are_updated_and_named_where_kafka_names_them(bench: Bench) -> 
     assert [(row.feature, row.error_code, row.error_message) for row in response.results] == [
         ("transaction.version", 0, "NONE")
     ]
-    assert bench.broker.features["transaction.version"] == 1
+    assert bench.broker.metadata.features["transaction.version"] == 1
 
 
 def test_a_feature_is_only_looked_at_where_that_was_asked(bench: Bench) -> None:
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=0, upgrade_type=2)
     bench.ask(update_features, UpdateFeaturesRequest(feature_updates=[update], validate_only=True), 2)
-    assert bench.broker.features["transaction.version"] == 2
+    assert bench.broker.metadata.features["transaction.version"] == 2
 
 
 @pytest.mark.parametrize(("allowed", "code"), [(False, 95), (True, 0)])
@@ -346,7 +346,9 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
 
     def limit(broker: Broker, rate: int) -> None:
         run_to_completion(
-            broker.alter_configs([ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])])
+            broker.administration.alter_configs(
+                [ConfigAlteration(ResourceType.BROKER, "1", [(throttle, 0, str(rate))])]
+            )
         )
 
     def ask(broker: Broker, path: Path, topic: str) -> int:

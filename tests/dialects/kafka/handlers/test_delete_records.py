@@ -86,5 +86,7 @@ def test_records_of_the_brokers_own_topics_stay(bench: Bench) -> None:
 
 
 def test_a_change_of_policy_counts_at_once(bench: Bench) -> None:
-    run_to_completion(bench.broker.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])]))
+    run_to_completion(
+        bench.broker.administration.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])])
+    )
     assert delete(bench, ("compacted", 0, 2)) == [("compacted", 0, 2, NONE)]

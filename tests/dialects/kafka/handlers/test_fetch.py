@@ -88,7 +88,7 @@ class Consumer:
         return {row.partition_index: row for topic in response.responses for row in topic.partitions}
 
     def is_watching(self):
-        return any(watch.entries for watch in self.broker._fetch_reader._watches.values())
+        return any(watch.entries for watch in self.broker.fetches._watches.values())
 
 
 @pytest.mark.parametrize("partitions", [3, 260])
@@ -159,7 +159,7 @@ def test_a_new_deny_version_rechecks_idle_partitions(tmp_path):
     plan = FetchPlan([], 500, 1, 1000, tracker=session.tracker)
     plan.deny, plan.deny_version = (lambda _: TopicAuthorizationFailed()), "revoked"
 
-    assert [type(read.error) for read in consumer.broker.fetch(plan, None)] == [TopicAuthorizationFailed] * 3
+    assert [type(read.error) for read in consumer.broker.fetches.fetch(plan, None)] == [TopicAuthorizationFailed] * 3
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -84,10 +84,11 @@ def joining(**said: str) -> JoinGroupRequest:
 
 def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench) -> None:
     request = FindCoordinatorRequest(key_type=0, coordinator_keys=["g"])
-    answer = bench.begin(find_coordinator.handle(request, bench.context(4)))
-    assert isinstance(answer, DeferredResponse)
-    assert answer.response is None
+    responses = []
+    bench.broker.time_slices.run(find_coordinator.handle(request, bench.context(4)), responses.append, pytest.fail)
+    assert not responses
     bench.store.tickets[-1].settle()
+    assert responses[0].coordinators[0].node_id == 1
     assert bench.broker.groups.shards.partition_count
     topic = bench.broker.find_topic("__consumer_offsets")
     assert topic is not None and len(topic.partitions) == 3

@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.broker.metadata.features import SUPPORTED_FEATURES
 from ottla.dialects.kafka.responses import Handler, RequestContext
 from ottla.errors import InvalidRequest, RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
@@ -70,11 +71,11 @@ def _check_address(request: ApiVersionsRequest, context: RequestContext) -> int:
 
 
 def _add_features(response: ApiVersionsResponse, context: RequestContext) -> None:
-    for name, (low, high) in context.broker.supported_features.items():
+    for name, (low, high) in SUPPORTED_FEATURES.items():
         if low > 0 or context.api_version >= ZERO_LEVELS_FROM_VERSION:
             response.supported_features.append(SupportedFeatureKey(name=name, min_version=low, max_version=high))
-    for name, level in context.broker.features.items():
+    for name, level in context.broker.metadata.features.items():
         response.finalized_features.append(
             FinalizedFeatureKey(name=name, min_version_level=level, max_version_level=level)
         )
-    response.finalized_features_epoch = context.broker.features_epoch
+    response.finalized_features_epoch = context.broker.metadata.features_epoch

@@ -29,7 +29,7 @@ def alter(
         return respond([denial or error for denial in denials])
 
     try:
-        committed = yield from context.broker.alter_configs(allowed, validate_only=validate_only)
+        committed = yield from context.broker.administration.alter_configs(allowed, validate_only=validate_only)
     except KafkaError as error:
         return fail(error)
     results = iter(committed.result)

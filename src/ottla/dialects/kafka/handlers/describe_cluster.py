@@ -28,18 +28,16 @@ def handle(request: DescribeClusterRequest, context: RequestContext) -> Describe
     broker = context.broker
     response = DescribeClusterResponse(
         cluster_id=broker.cluster_id,
-        controller_id=broker.controller_id,
+        controller_id=broker.membership.controller_id,
         brokers=[
             DescribeClusterBroker(broker_id=one.node_id, host=one.host, port=one.port, rack=one.rack)
             for one in broker.membership.brokers(context.listener_name)
         ],
     )
-    if request.include_fenced_brokers and broker.image.is_clustered:
+    if request.include_fenced_brokers:
         response.brokers += [
-            DescribeClusterBroker(broker_id=one.node_id, host=at.host, port=at.port, rack=one.rack, is_fenced=True)
-            for one in broker.image.brokers()
-            for at in one.listeners
-            if one.is_fenced and at.name == context.listener_name
+            DescribeClusterBroker(broker_id=one.node_id, host=one.host, port=one.port, rack=one.rack, is_fenced=True)
+            for one in broker.membership.brokers(context.listener_name, fenced=True)
         ]
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)

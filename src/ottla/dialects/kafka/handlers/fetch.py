@@ -124,7 +124,7 @@ class _Fetch:
         self._deferred = DeferredResponse()
 
     def run(self) -> Settled:
-        result = self._broker.fetch(self._plan, self._complete)
+        result = self._broker.fetches.fetch(self._plan, self._complete)
         if not isinstance(result, list):
             return self._defer(result)
         response = self._respond(result)
@@ -134,7 +134,7 @@ class _Fetch:
         return self._deferred
 
     def run_in_steps(self) -> Steps[Settled]:
-        result = yield from self._broker.fetch_in_steps(self._plan, self._resume)
+        result = yield from self._broker.fetches.fetch_in_steps(self._plan, self._resume)
         if isinstance(result, list):
             return (yield from self._respond_in_steps(result))
         return self._defer(result)
@@ -151,7 +151,7 @@ class _Fetch:
         self._deferred.continue_with(self._complete_in_steps())
 
     def _complete_in_steps(self) -> Steps[Settled]:
-        reads = yield from self._broker.read_in_steps(self._plan)
+        reads = yield from self._broker.fetches.read_in_steps(self._plan)
         return (yield from self._respond_in_steps(reads))
 
     def _respond(self, reads: list[PartitionRead]) -> FetchResponse | None:

@@ -6,14 +6,12 @@ its response waits until the creation is durable. From v4 a request has several 
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorization import denial
-from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.engine import BrokerEndpoint
@@ -49,22 +47,19 @@ class _Found(NamedTuple):
 def handle(request: FindCoordinatorRequest, context: RequestContext) -> Steps[Settled]:
     if request.key_type == SHARE and (denied := denial(context, Operation.CLUSTER_ACTION, Resource.CLUSTER)):
         return (yield from error_response_in_steps(request, context.api_version, denied))
-    topic = TOPICS.get(request.key_type)
-    ticket = None if topic is None else (yield from context.broker.create_coordinator_topic(topic))
+    failed = None
+    if request.key_type in TOPICS:
+        try:
+            yield from context.broker.coordinators.create_topic(TOPICS[request.key_type])
+        except KafkaError as error:
+            failed = _Found(NO_NODE, error)
     if context.api_version < BATCHES_FROM_VERSION:
-        found = _find(request.key_type, request.key, context)
-        return when_durable(ticket, _only(found), lambda error: _only(_Found(NO_NODE, error)))
+        return _only(failed or _find(request.key_type, request.key, context))
     rows = yield from map_in_steps(
-        request.coordinator_keys, lambda key: _row(request.key_type, key, _find(request.key_type, key, context))
+        request.coordinator_keys,
+        lambda key: _row(request.key_type, key, failed or _find(request.key_type, key, context)),
     )
-    return when_durable(ticket, FindCoordinatorResponse(coordinators=rows), partial(_refused, request))
-
-
-def _refused(request: FindCoordinatorRequest, error: KafkaError) -> FindCoordinatorResponse:
-    failed = _Found(NO_NODE, error)
-    return FindCoordinatorResponse(
-        coordinators=[_row(request.key_type, key, failed) for key in request.coordinator_keys]
-    )
+    return FindCoordinatorResponse(coordinators=rows)
 
 
 def _only(found: _Found) -> FindCoordinatorResponse:
@@ -107,7 +102,7 @@ def _coordinator(key_type: int, key: str, context: RequestContext) -> BrokerEndp
     if key_type == TRANSACTION and not context.allows(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID, key):
         raise TransactionalIdAuthorizationFailed
     topic = TOPICS.get(key_type)
-    if topic is not None and (shards := context.broker.shards_of(topic)).partition_count:
+    if topic is not None and (shards := context.broker.coordinators.shards_of(topic)).partition_count:
         owner = context.broker.membership.leader_for(TopicPartition(topic, shards.partition_of(key)))
         for endpoint in context.broker.membership.brokers(context.listener_name):
             if endpoint.node_id == owner:

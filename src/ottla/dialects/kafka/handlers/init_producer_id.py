@@ -39,7 +39,7 @@ def _init(request: InitProducerIdRequest, context: RequestContext) -> Steps[Prod
     if is_new != (request.producer_epoch == NO_PRODUCER_EPOCH):
         raise InvalidRequest
     if request.transactional_id is None:
-        return ProducerIdentity((yield from context.broker.allocate_producer_id()), 0)
+        return ProducerIdentity((yield from context.broker.coordinators.allocate_producer_id()), 0)
     expected = None if is_new else ProducerIdentity(request.producer_id, request.producer_epoch)
     coordinator = context.broker.transactions
     return (yield from coordinator.init_producer(request.transactional_id, request.transaction_timeout_ms, expected))

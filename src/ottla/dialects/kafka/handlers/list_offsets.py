@@ -88,13 +88,9 @@ def _row(
     row = ListOffsetsPartitionResponse(partition_index=requested.partition_index)
 
     def attempt() -> None:
-        found = context.broker.offset_for_timestamp(
-            topic,
-            requested.partition_index,
-            requested.timestamp,
-            isolation,
-            current_leader_epoch=requested.current_leader_epoch,
-        )
+        partition = context.broker.partition(topic, requested.partition_index)
+        partition.check_leader_epoch(requested.current_leader_epoch)
+        found = partition.offset_for_timestamp(requested.timestamp, isolation)
         row.timestamp, row.offset = found.timestamp_ms, found.offset
         if context.api_version >= LEADER_EPOCH_FROM_VERSION:
             row.leader_epoch = found.leader_epoch

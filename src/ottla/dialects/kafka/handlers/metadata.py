@@ -55,7 +55,7 @@ def handle(request: MetadataRequest, context: RequestContext) -> Steps[MetadataR
             for one in broker.membership.brokers(context.listener_name)
         ],
         cluster_id=broker.cluster_id,
-        controller_id=broker.controller_id,
+        controller_id=broker.membership.controller_id,
     )
     if topics is None or (not topics and context.api_version == 0):
         response.topics = yield from _encode(_all_visible(context), request, context)

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation, Resource
-from ottla.broker.broker import Topic
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.topics import Topic
 from ottla.dialects.kafka.handlers.group_rows import code_of
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled, map_in_steps
 from ottla.errors import (

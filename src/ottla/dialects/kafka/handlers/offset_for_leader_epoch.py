@@ -33,9 +33,9 @@ def _row(context: RequestContext, topic: str, requested: OffsetForLeaderPartitio
     if not (is_broker or context.allows(Operation.DESCRIBE, Resource.TOPIC, topic)):
         return EpochEndOffset(partition=requested.partition, error_code=TopicAuthorizationFailed.code)
     try:
-        epoch, end_offset = context.broker.end_offset_for_epoch(
-            topic, requested.partition, requested.leader_epoch, current_leader_epoch=requested.current_leader_epoch
-        )
+        partition = context.broker.partition(topic, requested.partition)
+        partition.check_leader_epoch(requested.current_leader_epoch)
+        epoch, end_offset = partition.end_offset_for_epoch(requested.leader_epoch)
     except KafkaError as error:
         return EpochEndOffset(partition=requested.partition, error_code=error_code(error))
     return EpochEndOffset(partition=requested.partition, leader_epoch=epoch, end_offset=end_offset)

@@ -19,9 +19,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from ottla.acls import Operation, Resource
-from ottla.broker.broker import Topic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.topics import Topic
 from ottla.clock import Timer
 from ottla.dialects.kafka.errors import CloseConnection, error_code
 from ottla.dialects.kafka.handlers.produce_duplicates import DuplicateMerger, is_well_formed
@@ -271,7 +271,7 @@ class _Produce:
         if not self._unflushed:
             return self._response
         wait, broker = _FlushWait(self._response, self._unflushed), self._context.broker
-        if broker.leadership is not None:
+        if broker.leadership.lease is not None:
             wait.timer = start_commit_timeout(broker, self._timeout_ms, wait.complete)
         return wait.deferred
 

@@ -22,7 +22,7 @@ def handle(request: Any, context: RequestContext) -> Steps[Settled]:
         for entry in topic.partitions:
             key = ShareKey(request.group_id, topic.topic_id, entry.partition)
             call = StateCall(StateOperation(api_key), key, ShareState.of(*read_entry(entry)))
-            result = yield from context.broker.share_coordinator.serve(call)
+            result = yield from context.broker.coordinators.share_state.serve(call)
             add_entry(results, "partitions", {"partition": entry.partition, **_fields_of(result)})
             yield
     return response

@@ -9,12 +9,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from ottla.broker.broker import Topic
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offset_commits import Outcomes
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
+from ottla.broker.topics import Topic
 from ottla.broker.transactions.participant import Verification
 from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, offset_to_commit
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps

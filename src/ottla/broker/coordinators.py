@@ -1,0 +1,170 @@
+"""`Coordinators`: creates a broker's group, transaction and share coordinators, and loads and unloads their shards.
+
+Each is created on first use, which keeps its imports out of startup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from ottla.broker.leadership import Leadership
+from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
+from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import wait_for
+from ottla.engine import (
+    CoordinatorStore,
+    Shard,
+)
+from ottla.errors import (
+    CoordinatorLoadInProgress,
+    RequestTimedOut,
+)
+from ottla.model import (
+    OFFSETS_TOPIC,
+    TRANSACTION_TOPIC,
+)
+
+if TYPE_CHECKING:
+    from ottla.broker.groups.coordinator import GroupCoordinator
+    from ottla.broker.runtime.shards import ShardServices, ShardSet
+    from ottla.broker.share.coordinator import ShareCoordinator
+    from ottla.broker.share.host import ShareHost
+    from ottla.broker.transactions.coordinator import TransactionCoordinator
+
+COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC)
+
+
+class Coordinators:
+    """The coordinators and the internal topics that store their state."""
+
+    def __init__(self, broker: ShareHost, store: CoordinatorStore, leadership: Leadership, peers: Peers) -> None:
+        self._broker = broker
+        self._metadata = broker.metadata
+        self._topics = broker.topics
+        self._store = store
+        self._leadership = leadership
+        self._peers = peers
+        self._groups: GroupCoordinator | None = None
+        self._transactions: TransactionCoordinator | None = None
+        self._share_state: ShareCoordinator | None = None
+        self.is_closed = False
+
+    @property
+    def groups(self) -> GroupCoordinator:
+        """The coordinator of consumer groups and their committed offsets."""
+        if self._groups is None:
+            from uuid import uuid4
+
+            from ottla.broker.groups.classic.rebalance import GroupServices
+            from ottla.broker.groups.coordinator import GroupCoordinator
+
+            self._groups = GroupCoordinator(
+                runtime=self._shard_services(),
+                services=GroupServices(self._broker.clock, self._metadata.settings, new_uuid=lambda: str(uuid4())),
+                metadata=self._metadata.view,
+                share_calls=self._broker.share_calls,
+                is_read_only=self._metadata.is_read_only,
+            )
+        return self._groups
+
+    @property
+    def transactions(self) -> TransactionCoordinator:
+        """The transaction coordinator."""
+        if self._transactions is None:
+            from ottla.broker.transactions.coordinator import TransactionCoordinator
+            from ottla.broker.transactions.shard import TransactionServices
+
+            services = TransactionServices(
+                self._broker.clock,
+                self._metadata.settings,
+                self._metadata.view,
+                self._peers,
+                self.allocate_producer_id,
+                self._metadata.is_read_only,
+            )
+            self._transactions = TransactionCoordinator(self._shard_services(), services)
+        return self._transactions
+
+    @property
+    def share_state(self) -> ShareCoordinator:
+        """The store of share groups' delivery state."""
+        if self._share_state is None:
+            from ottla.broker.share.coordinator import ShareCoordinator
+
+            self._share_state = ShareCoordinator(
+                self._broker,
+                self._shard_services(),
+                partial(self.create_topic, SHARE_GROUP_STATE_TOPIC),
+                is_read_only=self._metadata.is_read_only,
+            )
+        return self._share_state
+
+    def shards_of(self, topic: str) -> ShardSet[Any]:
+        """Return the coordinator shards of one of `COORDINATOR_TOPICS`."""
+        if topic == OFFSETS_TOPIC:
+            return self.groups.shards
+        if topic == SHARE_GROUP_STATE_TOPIC:
+            return self.share_state.shards
+        return self.transactions.shards
+
+    def find_shards(self, topic: str) -> ShardSet[Any] | None:
+        """Like `shards_of`, but return None for other topics and once the coordinators are closed."""
+        return self.shards_of(topic) if topic in COORDINATOR_TOPICS and not self.is_closed else None
+
+    def allocate_producer_id(self) -> Steps[int]:
+        """Return an unused producer id once its block is durable. Raises `KafkaStorageError`."""
+        try:
+            committed = yield from self._metadata.next_producer_id()
+        except RequestTimedOut as error:  # Kafka's error while it waits for a block, which every client retries
+            raise CoordinatorLoadInProgress from error
+        yield from wait_for(committed.ticket)
+        return committed.result
+
+    def create_topic(self, name: str) -> Steps[None]:
+        """Create one of `COORDINATOR_TOPICS` unless it exists, and wait until that is durable."""
+        if name not in self._topics.by_name:
+            committed = yield from self._metadata.create_internal_topic(name)
+            yield from self._leadership.wait_until_loaded(self._broker.partitions_of(name))  # saves the client a retry
+            yield from wait_for(committed.ticket)
+
+    def load(self) -> None:
+        """Open the shards of every coordinator topic that is not open yet."""
+        for name in COORDINATOR_TOPICS:
+            topic = self._topics.by_name.get(name)
+            if topic is not None and not self.is_closed:
+                self._leadership.open_shards(self.shards_of(name), topic.partitions)
+
+    def on_topics_changed(self, deleted: Sequence[str], *, are_new: bool) -> None:
+        """Follow a metadata change. With `are_new`, topics or partitions were created."""
+        if self._groups is not None and (are_new or deleted):
+            self._groups.on_topics_changed(are_new=are_new)
+        for name in COORDINATOR_TOPICS:
+            if name in deleted:
+                self.shards_of(name).close()
+        if self._groups is not None and deleted:
+            self._groups.forget_topics(deleted)
+        if self._share_state is not None and deleted:
+            self._share_state.forget_deleted_topics()
+        self.load()
+
+    def close(self) -> None:
+        """Unload all shards for good."""
+        self.is_closed = True
+        for name in COORDINATOR_TOPICS:
+            if name in self._topics.by_name:
+                self.shards_of(name).close()
+
+    def _shard_services(self) -> ShardServices:
+        from ottla.broker.runtime.shards import ShardServices
+
+        broker = self._broker
+        return ShardServices(
+            self._store, broker.timers, broker.clock, broker.time_slices, self._prepare_append, self._leadership.lease
+        )
+
+    def _prepare_append(self, shard: Shard) -> None:
+        # No leadership check: a shard's timers keep appending while a lease is expired, and the commit fences them.
+        self._topics.persist_leader_epoch(self._topics.get(shard.topic).any_partition(shard.partition))

@@ -1,0 +1,153 @@
+"""`Topics`: the broker's `Partition` objects and their logs, which follow the metadata."""
+
+from __future__ import annotations
+
+import logging
+
+from ottla.broker.fetch.plan import FetchEntry
+from ottla.broker.leadership import Leadership
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.image import TopicImage
+from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
+from ottla.broker.partition import Partition
+from ottla.broker.read_only import refuse_change
+from ottla.engine import (
+    RecordLog,
+)
+from ottla.errors import (
+    InconsistentTopicId,
+    KafkaStorageError,
+    UnknownTopicId,
+    UnknownTopicOrPartition,
+)
+from ottla.model import (
+    ZERO_TOPIC_ID,
+    TopicId,
+    TopicPartition,
+)
+
+_log = logging.getLogger(__name__)
+
+
+class Topic:
+    """A topic and its partitions, indexed by partition number."""
+
+    __slots__ = ("is_internal", "name", "partitions", "topic_id")
+
+    def __init__(self, name: str, topic_id: TopicId, *, is_internal: bool) -> None:
+        self.name = name
+        self.topic_id = topic_id
+        self.is_internal = is_internal
+        self.partitions: list[Partition] = []
+
+    def partition(self, number: int) -> Partition:
+        """Return a partition that this broker serves. Raises as `any_partition` and `Partition.check_leader`."""
+        partition = self.any_partition(number)
+        partition.check_leader()
+        return partition
+
+    def any_partition(self, number: int) -> Partition:
+        """Return a partition, whichever broker leads it. Raises `UnknownTopicOrPartition`."""
+        if 0 <= number < len(self.partitions):
+            return self.partitions[number]
+        raise UnknownTopicOrPartition
+
+
+class Topics:
+    """All topics of the cluster, whichever brokers lead their partitions."""
+
+    def __init__(self, log: RecordLog, metadata: MetadataController, leadership: Leadership) -> None:
+        self._log = log
+        self._metadata = metadata
+        self._leadership = leadership
+        self.by_name: dict[str, Topic] = {}
+        self.by_id: dict[TopicId, Topic] = {}
+
+    def get(self, name: str) -> Topic:
+        """Return a topic. Raises `UnknownTopicOrPartition`."""
+        topic = self.by_name.get(name)
+        if topic is None:
+            raise UnknownTopicOrPartition
+        return topic
+
+    def resolve(self, entry: FetchEntry) -> Partition:
+        """Resolve a fetch entry by topic id or name, and fill in the name of an id that was unknown before."""
+        if entry.topic is None:
+            topic = self.by_id.get(entry.topic_id)
+            if topic is None:
+                raise UnknownTopicId
+            entry.topic = topic.name
+        else:
+            topic = self.get(entry.topic)
+            if entry.topic_id not in (ZERO_TOPIC_ID, topic.topic_id):
+                raise InconsistentTopicId
+        return topic.any_partition(entry.partition)
+
+    def load(self) -> None:
+        """Create the partitions of every topic in the metadata. Logs are opened on first use."""
+        stored = set(self._log.partitions())
+        for image in self._metadata.view.topics():
+            self.add(image)
+        known = {partition.topic_partition for topic in self.by_name.values() for partition in topic.partitions}
+        for stray in sorted(stored - known):
+            if not stray.topic.startswith("__cluster_metadata"):
+                _log.warning("ignoring a log that belongs to no topic", extra={"partition": str(stray)})
+
+    def add(self, image: TopicImage) -> None:
+        """Create a topic's partitions, or only the added ones if the topic is known."""
+        topic = self.by_name.get(image.name)
+        if topic is None:
+            topic = Topic(image.name, image.topic_id, is_internal=image.name in INTERNAL_TOPICS)
+            self.by_name[image.name] = self.by_id[image.topic_id] = topic
+        config = self._metadata.settings.log_config(image.configs)
+        for partition in image.partitions[len(topic.partitions) :]:
+            topic_partition = TopicPartition(image.name, partition.partition)
+            log = self._log.for_format(config)
+            added = Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch)
+            self._leadership.adopt(added)
+            topic.partitions.append(added)
+            try:
+                self._log.create(topic_partition, image.topic_id, config)
+            except KafkaStorageError:
+                _log.exception("failed to create a log", extra={"partition": str(topic_partition)})
+
+    def reconfigure(self, image: TopicImage) -> None:
+        """Apply a topic's effective configuration to its partitions."""
+        topic = self.by_name.get(image.name)
+        if topic is not None:
+            config = self._metadata.settings.log_config(image.configs)
+            for partition in topic.partitions:
+                if partition.config != config:
+                    partition.configure(config)
+
+    def remove(self, image: TopicImage) -> list[Partition]:
+        """Delete a topic's logs and return its former partitions."""
+        topic = self.by_id.pop(image.topic_id, None)
+        if topic is None:
+            return []
+        del self.by_name[topic.name]
+        for partition in topic.partitions:
+            self._leadership.forget(partition)
+            try:
+                self._log.delete(partition.topic_partition)
+            except (KafkaStorageError, UnknownTopicOrPartition):  # the topic is deleted regardless
+                _log.exception("failed to delete a log", extra={"partition": str(partition.topic_partition)})
+        return topic.partitions
+
+    def prepare_first_append(self, partition: Partition) -> None:
+        """Persist the leader epoch, and create the log if a disk error prevented that earlier.
+
+        A read-only broker never persists an epoch, so all of its appends fail here with `PolicyViolation`.
+        """
+        if self._metadata.is_read_only:
+            raise refuse_change()
+        topic_partition, topic_id = partition.topic_partition, partition.topic_id
+        if not self._log.contains(topic_partition):
+            self._log.create(topic_partition, topic_id, partition.config)
+        self._metadata.write_leader_epoch(topic_id, topic_partition.partition)
+        partition.is_epoch_written = True
+
+    def persist_leader_epoch(self, partition: Partition) -> None:
+        """Write the leader epoch to the metadata log, before it is stored anywhere else."""
+        if not partition.is_epoch_written and not self._metadata.is_read_only:
+            self.prepare_first_append(partition)
