@@ -1,0 +1,1 @@
+"""A deterministic simulation of the whole broker; see docs/design/simulation.md."""

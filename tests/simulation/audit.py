@@ -1,0 +1,117 @@
+"""`Auditor`: the checks that run when the faults have stopped."""
+
+import re
+from collections import Counter
+
+from ottla import errors
+from tests.simulation.clients.admin import Admin
+from tests.simulation.clients.client import TopicDeleted
+from tests.simulation.loop import DAY, HOUR
+from tests.simulation.model import require
+from tests.simulation.network import check
+
+EARLIEST, LATEST = -2, -1
+OPEN_STATES = ["Ongoing", "PrepareCommit", "PrepareAbort"]
+OBSOLETE_FILE = re.compile(r"-(delete|future|stray)/|\.(deleted|cleaned|swap)$")
+
+
+class Auditor(Admin):
+    async def check_writes(self, partitions):
+        for partition in partitions:
+            await self.must(self.append, partition)
+
+    async def check_failures_are_reported(self):
+        """A partition that rejects writes shows in readiness and metrics."""
+        rejecting = []
+        for partition in self.model.partitions():
+            try:
+                await self.must_finish(self.append(partition))
+            except errors.KafkaStorageError:
+                rejecting.append(partition)
+            except (errors.NetworkException, TopicDeleted):
+                pass
+        if rejecting and not any(partition.topic.is_deleted for partition in rejecting):
+            require(self.world.machine.readiness_problems(), "false readiness", rejecting, "reject writes")
+            if self.world.has_metrics:
+                metrics = await self.world.machine.metrics()
+                require(not metrics["ottla_ready"], "false metric", "ottla_ready, but", rejecting, "reject writes")
+
+    async def check_health(self):
+        """A broker that serves all its clients says so."""
+        problems = self.world.machine.readiness_problems()
+        require(not problems, "false alarm", problems)
+        if self.world.has_metrics:
+            expected = {"ottla_ready": 1, "ottla_offline_partitions": 0, "ottla_open_transactions": 0}
+            for one in self.model.partitions():
+                if one.writes:
+                    labels = f'partition="{one.index}",topic="{one.topic.name}"'
+                    expected[f"kafka_topic_partition_current_offset{{{labels}}}"] = one.end_offset
+            metrics = await self.world.machine.metrics()
+            for series, value in expected.items():
+                require(metrics.get(series) == value, "false metric", series, metrics.get(series), "expected", value)
+
+    async def _list_transactions(self, states):
+        response = await self.call("LIST_TRANSACTIONS", state_filters=states)
+        check(response.error_code)
+        return response.transaction_states
+
+    async def check_transactions_ended(self):
+        remaining = await self.must(self._list_transactions, OPEN_STATES)
+        require(not remaining, "endless transaction", remaining)
+
+    async def read_all(self, partition):
+        end_offset = await self.list_offset(partition, LATEST)
+        offset, records = await self.fetch(partition, await self.list_offset(partition, EARLIEST))
+        while offset < end_offset:
+            previous = offset
+            offset, more = await self.fetch(partition, offset)
+            require(offset > previous, "hanging transaction", partition, "is stable up to", offset, "of", end_offset)
+            records += more
+        partition.observe_bounds(0, end_offset, partition.end_offset)
+        partition.check_order()
+        return records
+
+    async def check_records(self):
+        for partition in self.model.partitions():
+            if partition.writes:
+                await self.must(self.read_all, partition)
+
+    async def check_offsets(self):
+        for topic in self.model.topics.values():
+            for group_id in self.model.committers.get(topic.name, ()):
+                await self.must(self.check_committed_offsets, group_id, topic)
+
+    async def check_background_jobs(self):
+        """After months without clients, everything that can expire has been deleted."""
+        await self.world.loop.leap(HOUR, steps=3)  # sessions end
+        await self.world.loop.leap(100 * DAY)
+        await self.world.loop.leap(20 * DAY, steps=5)
+        for partition in self.model.partitions():
+            if partition.topic.retention("ms") is not None:
+                require(not await self.must(self.read_all, partition), "retention stopped", partition)
+            elif partition.topic.is_compacted:
+                await self._check_compaction(partition)
+        ids = await self.must(self._list_transactions, [])
+        require(not ids, "transactional ids do not expire", ids)
+        for group in (await self.must(self.call, "LIST_GROUPS")).groups:
+            require((group.group_type, group.group_state) == ("share", "Empty"), "groups do not expire", group)
+        await self.world.eventually(self._check_files)
+
+    async def _check_compaction(self, partition):
+        if "min.cleanable.dirty.ratio" in partition.topic.settings:
+            await self.must(self.append, partition)  # rolls the segment
+            await self.world.loop.leap(HOUR, steps=3)
+            keys = Counter(record.key for record in (await self.must(self.read_all, partition))[:-1])
+            require(max(keys.values(), default=0) <= 1, "compaction stopped", partition, keys)
+
+    async def _check_files(self):
+        disk = self.world.machine.disk
+        paths = list(disk.contents())
+        obsolete = list(filter(OBSOLETE_FILE.search, paths))
+        require(not obsolete, "obsolete files", obsolete)
+        directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
+        orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))
+        require(not orphans, "logs of deleted topics", orphans)
+        require(not disk.leaked_files(), "leaked descriptors", disk.leaked_files())
+        snapshots = [path for path in paths if re.search(r"[1-9]\d*-\d+\.checkpoint$", path)]
+        require(snapshots, "metadata snapshots stopped")

@@ -1,0 +1,1 @@
+"""Simulated applications. They send Kafka requests and report what they observe to the model."""

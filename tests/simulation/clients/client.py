@@ -1,0 +1,197 @@
+"""`Client`: the life cycle of a simulated application, and the requests that several kinds of them send."""
+
+import asyncio
+
+from ottla import errors
+from ottla.model import IsolationLevel
+from ottla.records.reading import decode
+from tests.simulation.model import Violation, require
+from tests.simulation.network import Connection, check
+from tests.support.batches import batch
+
+GROUP, TRANSACTION = 0, 1
+FETCH_BYTES = 16_000
+"""Larger responses use sendfile, which needs real descriptors."""
+
+
+class TopicDeleted(Exception):
+    """The operation is abandoned, because its topic is being deleted."""
+
+
+def check_exists(partition):
+    if partition.topic.is_deleted:
+        raise TopicDeleted
+
+
+def topics_field(partition, **fields):
+    """Return a request's list of topics for one partition, under the field names of every API."""
+    check_exists(partition)
+    name, index = partition.topic.name, partition.index
+    entries = [{"index": index, "partition": index, "partition_index": index, **fields}]
+    names = {"name": name, "topic": name, "topic_id": partition.topic.topic_id}
+    return [{**names, "partitions": entries, "partition_data": entries, "partition_indexes": [index]}]
+
+
+class Client:
+    """Repeats `step` until it is killed. Subclasses keep what a process would forget in `reset`."""
+
+    RESETTING_ERRORS = ()
+    """Errors after which the application starts again. Any other that is not retriable is a violation."""
+    PAUSE_SECONDS = 4
+
+    def __init__(self, world, name):
+        self.world = world
+        self.random = world.random
+        self.model = world.model
+        self.name = name
+        self.connection = Connection(world, name)
+        self.call = self.connection.call
+        self.last_error = None
+        self._progress = asyncio.Event()
+        self._task = None
+        self.reset()
+
+    def reset(self):
+        """Forget the state of the previous process."""
+
+    async def step(self):
+        raise NotImplementedError
+
+    @property
+    def is_alive(self):
+        return self._task is not None
+
+    def start(self):
+        self.reset()
+        self._task = self.world.loop.spawn(self._run())
+
+    def kill(self):
+        if self._task is not None:
+            self.world.trace(self.name, "dies")
+            self._task.cancel()
+            self._task = None
+        self.connection.close()
+
+    async def wait_for_progress(self):
+        self._progress.clear()
+        await self.must_finish(self._progress.wait())
+
+    async def must_finish(self, awaitable):
+        return await self.world.within_limit(awaitable, "no progress", lambda: f"{self.name}: {self.last_error!r}")
+
+    async def _run(self):
+        while True:
+            await asyncio.sleep(self.random.uniform(0, 2 * self.PAUSE_SECONDS))
+            try:
+                await self.step()
+                self._progress.set()
+            except (TopicDeleted, *self.RESETTING_ERRORS) as error:
+                self.last_error = error
+                self.reset()
+            except errors.KafkaError as error:
+                self.last_error = error
+                if not error.retriable:
+                    raise Violation("unexpected error", f"{self.name}: {error!r}") from error
+
+    async def retry(self, operation, *arguments, **named):
+        """Repeat an operation for as long as its errors are retriable."""
+        backoff = 0.3
+        while True:
+            try:
+                return await operation(*arguments, **named)
+            except errors.KafkaError as error:
+                self.last_error = error
+                if not error.retriable:
+                    raise
+            await asyncio.sleep(backoff)
+            backoff = min(3 * backoff, 10)
+
+    async def must(self, operation, *arguments, **named):
+        """Retry an operation that must succeed, now that there are no faults."""
+        return await self.must_finish(self.retry(operation, *arguments, **named))
+
+    def choose_partition(self):
+        """Prefer the first partitions, so that the others are first used late."""
+        partitions = self.model.partitions()
+        return partitions[int(len(partitions) * self.random.random() ** 2)]
+
+    async def find_coordinator(self, key_type, key):
+        check((await self.call("FIND_COORDINATOR", 3, key_type=key_type, key=key)).error_code)
+
+    def new_writes(self, partition, count=1, *, age_ms=0, producer=None, transaction=None):
+        timestamp_ms = self.world.loop.wall_ms() - age_ms
+        keys = [b"%d" % self.random.randrange(6) for _ in range(count)]
+        return [partition.new_write(timestamp_ms, key, producer, transaction) for key in keys]
+
+    async def produce(self, partition, writes, *, sequence=-1, version=13, transactional_id=None):
+        records = batch(
+            *(b"%d" % write.serial for write in writes),
+            keys=[write.key for write in writes],
+            timestamp_ms=writes[0].timestamp_ms,
+            producer=writes[0].producer and (*writes[0].producer, sequence),
+            is_transactional=transactional_id is not None,
+        )
+        topics = topics_field(partition, records=records)
+        response = await self.call(
+            "PRODUCE", version, transactional_id=transactional_id, acks=-1, timeout_ms=30_000, topic_data=topics
+        )
+        check_exists(partition)
+        (result,) = response.responses[0].partition_responses
+        check(result.error_code)
+        for offset, write in enumerate(writes, result.base_offset):
+            partition.observe_offset(write, offset)
+
+    async def append(self, partition, count=1):
+        """Produce new records without a producer id."""
+        await self.produce(partition, self.new_writes(partition, count))
+
+    async def list_offset(self, partition, timestamp, isolation_level=0):
+        topics = topics_field(partition, timestamp=timestamp)
+        response = await self.call("LIST_OFFSETS", replica_id=-1, isolation_level=isolation_level, topics=topics)
+        check_exists(partition)
+        (result,) = response.topics[0].partitions
+        check(result.error_code)
+        return result.offset
+
+    async def fetch(self, partition, offset, *, max_bytes=FETCH_BYTES, max_wait_ms=0):
+        """Read committed records and check them. Returns the next offset to fetch, and the records."""
+        known_end_offset = partition.end_offset
+        topics = topics_field(partition, fetch_offset=offset, partition_max_bytes=max_bytes)
+        response = await self.call("FETCH", isolation_level=1, min_bytes=1, max_wait_ms=max_wait_ms, topics=topics)
+        check_exists(partition)
+        (result,) = response.responses[0].partitions
+        if result.error_code == errors.OffsetOutOfRange.code:
+            return await self.list_offset(partition, -2), []
+        check(result.error_code)
+        partition.observe_bounds(result.log_start_offset, result.high_watermark, known_end_offset)
+        decoded = decode(
+            result.records or b"",
+            offset,
+            result.high_watermark,
+            isolation_level=IsolationLevel.READ_COMMITTED,
+            aborted_transactions=[(one.producer_id, one.first_offset) for one in result.aborted_transactions or ()],
+        )
+        next_offset = decoded.next_fetch_offset if result.records else max(offset, result.last_stable_offset)
+        require(next_offset > offset or not result.records, "unreadable batch", partition, offset)
+        partition.observe_range(range(offset, next_offset), decoded.records)
+        return next_offset, decoded.records
+
+    async def commit_offset(self, group_id, partition, **member):
+        check_exists(partition)
+        commit = partition.new_commit(group_id)
+        topics = topics_field(partition, committed_offset=commit.serial)
+        response = await self.call("OFFSET_COMMIT", 9, group_id=group_id, topics=topics, **member)
+        check(response.topics[0].partitions[0].error_code)
+        commit.is_acknowledged = True
+
+    async def check_committed_offsets(self, group_id, topic):
+        partitions = list(topic.partitions)
+        topics = [{"name": topic.name, "partition_indexes": [one.index for one in partitions]}]
+        response = await self.call("OFFSET_FETCH", 7, group_id=group_id, topics=topics, require_stable=True)
+        check_exists(partitions[0])
+        if response.error_code:
+            await self.find_coordinator(GROUP, group_id)
+        check(response.error_code)
+        for result in response.topics[0].partitions:
+            check(result.error_code)
+            partitions[result.partition_index].observe_committed_offset(group_id, result.committed_offset)

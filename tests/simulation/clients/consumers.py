@@ -1,0 +1,201 @@
+"""A standalone consumer, and the members of classic, consumer and streams groups."""
+
+import json
+
+from ottla import errors
+from tests.simulation.clients.client import FETCH_BYTES, GROUP, Client
+from tests.simulation.model import require
+from tests.simulation.network import check
+from tests.support.group_wire import subscription
+from tests.support.streams import subtopology, topology
+
+REBALANCE_TIMEOUT_MS = 30_000
+
+
+class Consumer(Client):
+    """Reads any partition, and commits offsets without joining its group."""
+
+    def reset(self):
+        self.positions = {}
+
+    async def step(self):
+        partition = self.choose_partition()
+        self.positions[partition], _ = await self.fetch(
+            partition,
+            self.positions.get(partition, 0),
+            max_bytes=self.random.choice((200, FETCH_BYTES)),
+            max_wait_ms=self.random.choice((0, 3_000)),
+        )
+        if self.world.chance(0.5):
+            await self.check_committed_offsets(self.name, partition.topic)
+            await self.commit_offset(self.name, partition)
+
+
+class Group:
+    """Members of one type that subscribe to one topic name."""
+
+    def __init__(self, world, name, member_class, topic_name, size):
+        self.model = world.model
+        self.name = name
+        self.topic_name = topic_name
+        self.members = [member_class(world, f"{name}.{number}", self) for number in range(size)]
+
+    def partitions(self):
+        return self.model.partitions(self.topic_name)
+
+    def assignments(self):
+        return [member.assigned_partitions() for member in self.members if member.is_alive]
+
+    async def check_liveness(self):
+        """Each partition belongs to exactly one live member, and their shares are even."""
+        if assignments := self.assignments():
+            owned = sorted((one for assigned in assignments for one in assigned), key=lambda one: one.index)
+            sizes = list(map(len, assignments))
+            is_fair = owned == self.partitions() and max(sizes) - min(sizes) <= 1
+            require(is_fair, "unfair assignment", self.name, assignments, "of", self.partitions())
+
+
+class Member(Client):
+    RESETTING_ERRORS = (
+        errors.UnknownMemberId,
+        errors.FencedMemberEpoch,
+        errors.StaleMemberEpoch,
+        errors.IllegalGeneration,
+        errors.GroupIdNotFound,
+        errors.UnreleasedInstanceId,
+        errors.FencedInstanceId,
+    )
+
+    def __init__(self, world, name, group):
+        self.group = group
+        self.instance_id = name if world.chance(0.2) else None
+        self.member_id = f"{name}.{next(world.model.serials)}"
+        super().__init__(world, name)
+
+    def start(self):
+        self.member_id = f"{self.name}.{next(self.model.serials)}"
+        super().start()
+
+    def reset(self):
+        self.epoch = 0
+        self.assignment = []
+
+    @property
+    def identity(self):
+        """The member's request fields, under the names of every API."""
+        epochs = dict.fromkeys(("member_epoch", "generation_id", "generation_id_or_member_epoch"), self.epoch)
+        instance = dict.fromkeys(("instance_id", "group_instance_id"), self.instance_id)
+        return {"member_id": self.member_id, **epochs, **instance}
+
+    async def send(self, api_name, **fields):
+        return await self.call(api_name, group_id=self.group.name, **self.identity | fields)
+
+    async def step(self):
+        if not self.epoch:
+            await self.find_coordinator(GROUP, self.group.name)
+        await self.heartbeat()
+        if partitions := self.assigned_partitions():
+            await self.consume(partitions)
+
+    async def consume(self, partitions):
+        if self.world.chance(0.3):
+            await self.commit_offset(self.group.name, self.random.choice(partitions), **self.identity)
+
+
+class ClassicMember(Member):
+    def reset(self):
+        super().reset()
+        self.member_id = ""
+        self.must_join = True
+        self.partition_count = 0
+
+    def assigned_partitions(self):
+        return [one for one in self.group.partitions() if one.index in self.assignment]
+
+    async def step(self):
+        try:
+            await super().step()
+        except (errors.RebalanceInProgress, errors.IllegalGeneration):
+            self.must_join, self.assignment = True, []
+
+    async def heartbeat(self):
+        if self.must_join or self.partition_count != len(self.group.partitions()):
+            await self._join()
+        else:
+            check((await self.send("HEARTBEAT")).error_code)
+
+    async def _join(self):
+        self.must_join, self.assignment = True, []
+        joined = await self.send(
+            "JOIN_GROUP",
+            session_timeout_ms=20_000,
+            rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
+            protocol_type="consumer",
+            protocols=[{"name": "roundrobin", "metadata": subscription(self.group.topic_name)}],
+        )
+        if joined.error_code == errors.MemberIdRequired.code:
+            self.member_id = joined.member_id
+            return await self._join()
+        check(joined.error_code)
+        self.member_id, self.epoch = joined.member_id, joined.generation_id
+        count, size = len(self.group.partitions()), len(joined.members)
+        assignments = [
+            {"member_id": member.member_id, "assignment": json.dumps([count, *range(number, count, size)]).encode()}
+            for number, member in enumerate(joined.members)
+        ]
+        synced = await self.send("SYNC_GROUP", version=4, assignments=assignments)
+        check(synced.error_code)
+        require(synced.assignment, "empty assignment", self.name)
+        self.partition_count, *self.assignment = json.loads(bytes(synced.assignment))
+        self.must_join = False
+        return None
+
+    async def leave(self):
+        await self.send("LEAVE_GROUP", members=[self.identity])
+
+
+class ConsumerMember(Member):
+    API = "CONSUMER_GROUP_HEARTBEAT"
+
+    def assigned_partitions(self):
+        owned = {(topic["topic_id"], index) for topic in self.assignment for index in topic["partitions"]}
+        return [one for one in self.group.partitions() if (one.topic.topic_id, one.index) in owned]
+
+    async def heartbeat(self):
+        response = await self.send(
+            self.API,
+            rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
+            subscribed_topic_names=[self.group.topic_name],
+            topic_partitions=self.assignment,
+        )
+        check(response.error_code)
+        self.epoch = response.member_epoch
+        if response.assignment is not None:
+            topics = response.assignment.topic_partitions
+            self.assignment = [{"topic_id": one.topic_id, "partitions": list(one.partitions)} for one in topics]
+
+    async def leave(self):
+        await self.send(self.API, member_epoch=-1)
+
+
+class StreamsMember(ConsumerMember):
+    API = "STREAMS_GROUP_HEARTBEAT"
+    RESETTING_ERRORS = (*Member.RESETTING_ERRORS, errors.InvalidRequest)  # the topic was recreated with fewer tasks
+
+    def assigned_partitions(self):
+        return [one for one in self.group.partitions() if any(one.index in it.partitions for it in self.assignment)]
+
+    async def heartbeat(self):
+        response = await self.send(
+            self.API,
+            rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
+            process_id=self.member_id,
+            topology=None if self.epoch else topology(subtopology(self.group.topic_name)),
+            active_tasks=self.assignment,
+            standby_tasks=[],
+            warmup_tasks=[],
+        )
+        check(response.error_code)
+        self.epoch = response.member_epoch
+        if response.active_tasks is not None:
+            self.assignment = list(response.active_tasks)

@@ -1,0 +1,103 @@
+"""The cost drill: repeats one operation, whose last repetitions must cost no more than the first."""
+
+import gc
+from collections import Counter, deque
+from types import FunctionType, ModuleType
+
+from tests.simulation.clients.client import GROUP
+from tests.simulation.clients.consumers import ClassicMember, ConsumerMember, Group, StreamsMember
+from tests.simulation.clients.producers import Producer, TransactionalProducer
+from tests.simulation.clients.share import ShareGroup
+from tests.simulation.loop import DAY, HOUR
+from tests.simulation.model import Transaction, require
+
+REPETITIONS = 40
+"""In each of two rounds. Memory is compared after each, once its state has had time to expire."""
+FOREIGN_MODULES = ("tests.", "logging", "asyncio", "_asyncio")
+
+
+async def transaction(world, auditor, partition):
+    producer = TransactionalProducer(world, f"cost{next(world.model.serials)}")
+    producer.bumps_epoch, producer.age_ms, attempt = True, 0, Transaction()
+    await producer.retry(producer.initialize)
+    await producer.write(attempt, partition)
+    await producer.retry(producer.end, attempt, commit=False)
+    producer.kill()
+
+
+async def new_producer(world, auditor, partition):
+    producer = Producer(world, "cost")
+    await producer.initialize()
+    await producer.produce(partition, producer.new_writes(partition, producer=producer.identity), sequence=0)
+    await producer.fetch(partition, partition.end_offset - 1)
+    producer.kill()
+
+
+async def new_group(world, auditor, partition):
+    name = f"cost{next(world.model.serials)}"
+    for member_class in (ClassicMember, ConsumerMember, StreamsMember):
+        (member,) = Group(world, name + member_class.__name__, member_class, partition.topic.name, 1).members
+        await member.find_coordinator(GROUP, name)
+        await member.heartbeat()
+        await member.leave()
+        member.kill()
+
+
+async def share_delivery(world, auditor, partition):
+    (worker,) = ShareGroup(world, "cost-share", partition.topic.name, 1).members
+    await auditor.append(partition)
+    await worker.find_coordinator(GROUP, worker.group.name)
+    await worker.heartbeat()
+    for offsets in (await worker.retry(worker.acquire, [partition], 10)).values():
+        await worker.acknowledge(partition, offsets)
+    await worker.leave()
+    worker.kill()
+
+
+async def new_topic(world, auditor, partition):
+    topic = await auditor.create(f"cost{next(world.model.serials)}", 1, {})
+    await auditor.append(topic.partitions[0])
+    await auditor.find_coordinator(GROUP, "cost")
+    await auditor.commit_offset("cost", topic.partitions[0])
+    await auditor.delete(topic)
+
+
+async def constant_cost(world, auditor):
+    operation = world.random.choice((transaction, transaction, new_producer, new_group, share_delivery, new_topic))
+    topic = await auditor.must(auditor.create, "cost", 1, {"segment.ms": DAY * 1000})
+    sizes, timers = [], []
+    for _ in range(2):
+        written = []
+        for _ in range(REPETITIONS):
+            before = world.device.written_bytes
+            await auditor.must(operation, world, auditor, topic.partitions[0])
+            written.append(world.device.written_bytes - before)
+        # The minimum ignores rolls, checkpoints and snapshots, whose cost is shared by many operations.
+        first, last = sorted(written[:10])[5], min(written[-10:])
+        require(last <= 1.25 * first, "growing writes", operation.__name__, written)
+        await world.loop.leap(HOUR, steps=2)
+        await world.loop.leap(400 * DAY, steps=4)
+        sizes.append(_count_objects(world.machine.process.server))
+        timers.append(len(world.machine.process.server.timers))
+    require(timers[1] - timers[0] < REPETITIONS / 2, "growing timers", operation.__name__, timers)
+    grown = {name: count for name, count in (sizes[1] - sizes[0]).items() if count >= REPETITIONS}
+    require(not grown, "growing memory", operation.__name__, grown)
+    await auditor.must(auditor.delete, topic)
+
+
+def _count_objects(server):
+    """Count the broker's objects by class, and the entries of its containers by the class that holds them."""
+    counts, seen, queue = Counter(), {id(server)}, deque([(server, "")])
+    while queue:
+        item, owner = queue.popleft()
+        if type(item).__module__.startswith("ottla."):
+            owner = type(item).__name__
+            counts[owner] += 1
+        elif isinstance(item, dict | list | set | deque):
+            counts[f"entries in {owner}"] += len(item)
+        for child in (item.__closure__ or ()) if isinstance(item, FunctionType) else gc.get_referents(item):
+            is_foreign = isinstance(child, type | ModuleType) or type(child).__module__.startswith(FOREIGN_MODULES)
+            if id(child) not in seen and not is_foreign:
+                seen.add(id(child))
+                queue.append((child, owner))
+    return counts

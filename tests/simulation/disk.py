@@ -1,0 +1,214 @@
+"""A disk in memory with limited space and descriptors, on which any operation can fail or be the last one."""
+
+import errno
+import os
+from functools import partial
+
+from ottla.testing.faults.filesystem import PowerCut
+from ottla.testing.memory import MemoryFile, MemoryFileSystem
+
+VOLUME_BYTES = 1 << 40
+
+
+class Device:
+    """The faults and counters of the disk. Unlike a `Disk`, it outlives a crash."""
+
+    def __init__(self, random, trace):
+        self.random = random
+        self.trace = trace
+        self.block_bytes = random.choice((1, 1, 512, 4096))
+        self.descriptor_limit = random.choice((128, 1024))
+        self.reserved = {}
+        """Preallocated bytes by inode."""
+        self.written_bytes = self.read_bytes = self.operations = self.boots = 0
+        self.has_failed_sync = False
+        self.triggers = {}
+        """Functions to call just before the operations with these numbers."""
+        self.heal()
+
+    def heal(self):
+        self.capacity_bytes = self.max_open_files = None
+        self.error_rate = self.sync_error_rate = 0
+        self.triggers.clear()
+
+    def error(self, number, operation, path):
+        self.trace(f"disk: {errno.errorcode[number]} in {operation} {path}")
+        return OSError(number, os.strerror(number), path)
+
+
+def _fallible(method, *, opens=False):
+    def call(self, path, *arguments):
+        self.begin(method.__name__, path, opens=opens)
+        return method(self, path, *arguments)
+
+    return call
+
+
+class Disk(MemoryFileSystem):
+    """The file system as one broker process sees it."""
+
+    def __init__(self, clock, device):
+        super().__init__(clock)
+        self.device = device
+        self.open_files = {}
+        self.is_detached = False
+        self.sync_fails = self._does_sync_fail
+
+    def contents(self):
+        """Return every file's bytes by path, without faults."""
+        return {path: inode.data for path, inode in self._names.items()}
+
+    def leaked_files(self):
+        """Return the paths of deleted files that are still open."""
+        named = set(self._names.values())
+        return [file._path for file, inode in self.open_files.items() if inode not in named]
+
+    def used_bytes(self):
+        return sum(map(self._allocated_bytes, {*self._names.values(), *self.open_files.values()}))
+
+    def writable_bytes(self, inode):
+        """Return the size to which a file can grow."""
+        return self._allocated_bytes(inode) + self._free_bytes()
+
+    def begin(self, operation, path, *, opens=False, may_fail=True):
+        """Count an operation, and raise the fault that it meets."""
+        device = self.device
+        if not self.is_detached:
+            device.operations += 1
+            if trigger := device.triggers.pop(device.operations, None):
+                trigger()
+        if self.is_detached:
+            raise PowerCut
+        if opens and device.max_open_files is not None and len(self.open_files) >= device.max_open_files:
+            raise device.error(errno.EMFILE, operation, path)
+        if may_fail and device.error_rate and device.random.random() < device.error_rate:
+            raise device.error(errno.EIO, operation, path)
+
+    def store(self, inode, path, data, position, write):
+        """Call `write` with as much of `data` as fits at `position`, and raise unless that is all."""
+        device = self.device
+        size, number = self.writable_bytes(inode) - position, errno.ENOSPC
+        if len(data) and device.error_rate and device.random.random() < device.error_rate:
+            size, number = min(size, device.random.randrange(len(data))), errno.EIO
+        write(data[:size])
+        device.written_bytes += min(size, len(data))
+        if size < len(data):
+            raise device.error(number, "write", path)
+
+    list = _fallible(MemoryFileSystem.list, opens=True)
+    remove_tree = _fallible(MemoryFileSystem.remove_tree, opens=True)
+    size = _fallible(MemoryFileSystem.size)
+    modified_ms = _fallible(MemoryFileSystem.modified_ms)
+    rename = _fallible(MemoryFileSystem.rename)
+    remove = _fallible(MemoryFileSystem.remove)
+    make_read_only = _fallible(MemoryFileSystem.make_read_only)
+
+    def open(self, path, *, create=False):
+        self.begin("open", path, opens=True)
+        descriptor = super().open(path, create=create).descriptor
+        file = DiskFile(self, path, self._inode(path), descriptor, self._clock)
+        self.open_files[file] = self._inode(path)
+        return file
+
+    def read(self, path):
+        self.begin("read", path, opens=True)
+        data = super().read(path)
+        self.device.read_bytes += len(data)
+        return data
+
+    def write(self, path, data):
+        self.begin("open", path, opens=True)
+        super().write(path, b"")
+        self.begin("write", path, may_fail=False)
+        self.store(self._inode(path), path, data, 0, self._inode(path).rewrite)
+
+    def make_directory(self, path):
+        if not self.is_directory(path):
+            self.begin("make_directory", path)
+            if not self._free_bytes():
+                raise self.device.error(errno.ENOSPC, "make_directory", path)
+        super().make_directory(path)
+
+    def sync_file(self, path):
+        self.begin("sync_file", path, opens=True, may_fail=False)
+        super().sync_file(path)
+
+    def sync_directory(self, path):
+        self.begin("sync_directory", path, opens=True, may_fail=False)
+        if self._does_sync_fail(path):
+            raise self.device.error(errno.EIO, "sync_directory", path)
+        super().sync_directory(path)
+
+    def boot_id(self):
+        return str(self.device.boots)
+
+    def descriptor_limit(self):
+        return self.device.descriptor_limit
+
+    def volume_bytes(self, path):
+        return VOLUME_BYTES, self._free_bytes()
+
+    def _does_sync_fail(self, path):
+        device = self.device
+        fails = bool(device.sync_error_rate) and device.random.random() < device.sync_error_rate
+        if fails:
+            device.has_failed_sync = True
+            device.trace(f"disk: failed fsync of {path}")
+        return fails
+
+    def _allocated_bytes(self, inode):
+        size = max(len(inode.data), self.device.reserved.get(inode, 0))
+        return size + -size % self.device.block_bytes
+
+    def _free_bytes(self):
+        capacity = self.device.capacity_bytes
+        return VOLUME_BYTES if capacity is None else max(0, capacity - self.used_bytes())
+
+    def _rename_directory(self, source, target):
+        self._directories.add(target)  # a rename needs no space, and cannot fail halfway
+        super()._rename_directory(source, target)
+
+    def _successor(self, names):
+        disk = Disk(self._clock, self.device)
+        disk._names, disk._directories = dict(names), set(self._directories)
+        disk._directories.update(map(os.path.dirname, names))  # a power cut can undo `remove_tree`
+        return disk
+
+
+class DiskFile(MemoryFile):
+    def append(self, data):
+        self._begin("append", may_fail=False)
+        self._files.store(self._inode, self._path, data, self.size(), super().append)
+
+    def pwrite(self, data, position):
+        self._begin("pwrite", may_fail=False)
+        self._files.store(self._inode, self._path, data, position, partial(super().pwrite, position=position))
+
+    def pread(self, size_bytes, position):
+        self._begin("pread")
+        data = super().pread(size_bytes, position)
+        self._files.device.read_bytes += len(data)
+        return data
+
+    def sync(self):
+        self._begin("sync", may_fail=False)
+        super().sync()
+
+    def truncate(self, size_bytes):
+        self._begin("truncate")
+        self._files.device.reserved.pop(self._inode, None)
+        super().truncate(size_bytes)
+
+    def preallocate(self, size_bytes):
+        self._begin("preallocate")
+        device = self._files.device
+        if size_bytes > self._files.writable_bytes(self._inode):
+            raise device.error(errno.ENOSPC, "preallocate", self._path)
+        device.reserved[self._inode] = max(size_bytes, device.reserved.get(self._inode, 0))
+
+    def close(self):
+        del self._files.open_files[self]
+
+    def _begin(self, operation, *, may_fail=True):
+        self._files.begin(operation, self._path, may_fail=may_fail)
+        assert self in self._files.open_files, f"{operation} on the closed file {self._path}"

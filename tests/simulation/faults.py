@@ -1,0 +1,107 @@
+"""The faults of a run. Each seed enables only some kinds, so that one kind does not always hide another."""
+
+import asyncio
+
+from tests.simulation.loop import DAY, HOUR
+
+
+class Faults:
+    def __init__(self, world, excluded=()):
+        self.victims = []
+        """The clients that may die."""
+        self._world = world
+        self._random = world.random
+        self._device = world.device
+        self._machine = world.machine
+        kinds = [self.full_disk, self.no_descriptors, self.io_errors, self.slow_disk]
+        kinds += [self.lost_responses, self.disconnect, self.client_death, self.clock_step]
+        self._restarts = [self.kill, self.shutdown]
+        if world.chance(0.4):  # a restart repairs most of what the other faults break
+            if world.settings.get("ottla.flush.policy") != "os":
+                self._restarts.append(self.power_cut)
+                kinds.append(self.failed_fsync)
+            kinds += self._restarts * 2
+        self._kinds = [kind for kind in kinds if world.chance(0.5) and kind.__name__ not in excluded]
+        self._must_shut_down = False
+
+    async def inject(self, seconds):
+        """Start and end faults for about this long. The last ones remain until `heal`."""
+        world = self._world
+        deadline = world.loop.now + seconds
+        while world.loop.now < deadline:
+            if world.chance(0.4):
+                self.heal()
+            if self._kinds:
+                self._schedule(self._random.choice(self._kinds))
+            await self._supervise()
+            await asyncio.sleep(self._random.choice((1, 3, 3, 10, 10, 50)))
+
+    def _schedule(self, fault):
+        def begin():
+            self._world.trace("fault:", fault.__name__)
+            fault()
+
+        if fault == self.client_death or self._world.chance(0.3):
+            begin()
+        else:  # in the middle of whatever the broker does next
+            self._device.triggers[self._device.operations + self._random.randint(1, 25)] = begin
+
+    async def _supervise(self):
+        if self._must_shut_down:
+            self._must_shut_down = False
+            await self._machine.stop()
+        return await self._machine.start()
+
+    async def restart(self):
+        """Restart in any way. Returns the reason if startup fails."""
+        self._random.choice(self._restarts)()
+        return await self._supervise()
+
+    def heal(self):
+        self._world.trace("fault: none")
+        self._device.heal()
+        self._world.threads.slowest_seconds = self._world.response_loss_rate = 0
+
+    def full_disk(self):
+        """Sometimes another program also takes all the space that the broker frees."""
+        used = self._machine.disk.used_bytes()
+        self._device.capacity_bytes = self._random.choice((0, used, used + self._random.randrange(500)))
+
+    def no_descriptors(self):
+        self._device.max_open_files = self._random.choice((0, len(self._machine.disk.open_files)))
+
+    def io_errors(self):
+        self._device.error_rate = self._random.choice((0.03, 0.2, 1))
+
+    def failed_fsync(self):
+        self._device.sync_error_rate = self._random.choice((0.03, 0.3))
+
+    def slow_disk(self):
+        self._world.threads.slowest_seconds = self._random.choice((0.5, 5, 40))
+
+    def lost_responses(self):
+        self._world.response_loss_rate = self._random.choice((0.1, 0.4))
+
+    def disconnect(self):
+        for transport in list(self._machine.process.transports):
+            transport.abort()
+
+    def client_death(self):
+        for client in self.victims:
+            if self._world.chance(0.3):
+                client.kill()
+                if self._world.chance(0.5):
+                    client.start()
+
+    def clock_step(self):
+        """Forward steps stay below `producer.id.expiration.ms`, after which Kafka also forgets a producer."""
+        self._world.loop.step_wall_clock(self._random.choice((-DAY, -HOUR, -5, 5, HOUR)))
+
+    def kill(self):
+        self._machine.kill()
+
+    def power_cut(self):
+        self._machine.cut_power()
+
+    def shutdown(self):
+        self._must_shut_down = True

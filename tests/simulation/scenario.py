@@ -1,0 +1,133 @@
+"""The course of a run: episodes of work under faults, each followed by recovery, an audit and idle weeks."""
+
+import asyncio
+from contextlib import suppress
+
+from ottla.errors import NetworkException
+from tests.simulation.audit import Auditor
+from tests.simulation.clients.admin import TOPIC_NAMES, Admin
+from tests.simulation.clients.consumers import ClassicMember, Consumer, ConsumerMember, Group, StreamsMember
+from tests.simulation.clients.producers import Producer, TransactionalProducer
+from tests.simulation.clients.share import ShareGroup
+from tests.simulation.cost import constant_cost
+from tests.simulation.drills import retention_on_a_full_disk, share_backlog
+from tests.simulation.faults import Faults
+from tests.simulation.loop import DAY, HOUR
+from tests.simulation.model import require
+from tests.simulation.settings import topic_settings
+
+DRILLS = {share_backlog: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
+"""The probability of each after an episode."""
+MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "streams": StreamsMember}
+
+
+class Scenario:
+    def __init__(self, world, excluded=()):
+        """`excluded` names faults and drills to leave out."""
+        self.world = world
+        self.random = world.random
+        self.faults = Faults(world, excluded)
+        self.drills = [drill for drill in DRILLS if drill.__name__ not in excluded]
+        self.auditor = Auditor(world, "auditor")
+        self.known_groups = {}
+
+    async def run(self):
+        world, auditor = self.world, self.auditor
+        _require_started(await world.machine.start())
+        for name in TOPIC_NAMES[:2]:
+            await auditor.create(name, self.random.randint(1, 3), topic_settings(self.random))
+        for _ in range(self.random.randint(2, 4)):
+            await self._episode()
+            await self._idle()
+            for drill in self.drills:
+                if world.chance(DRILLS[drill]):
+                    world.trace("drill:", drill.__name__)
+                    await drill(world, auditor)
+        await auditor.check_writes(world.model.partitions())
+        if world.chance(0.3):  # what the broker served from memory must also be on its disk
+            _require_started(await self.faults.restart())
+        await auditor.check_records()
+        await auditor.check_offsets()
+        await auditor.check_background_jobs()
+
+    def _choose_clients(self):
+        """Names recur, so that some clients return after weeks and others use a coordinator for the first time."""
+        kinds = {"producer": Producer, "transactional": TransactionalProducer, "reader": Consumer}
+        return [
+            kind(self.world, f"{name}{number}")
+            for name, kind in kinds.items()
+            for number in self.random.sample(range(4), self.random.choice((0, 1, 1, 2)))
+        ]
+
+    def _choose_group(self, kind):
+        name = f"{kind}{self.random.randrange(2)}"
+        if name not in self.known_groups:
+            topic_name, size = self.random.choice(TOPIC_NAMES[:2]), self.random.randint(1, 3)
+            if kind == "share":
+                self.known_groups[name] = ShareGroup(self.world, name, topic_name, size)
+            else:
+                self.known_groups[name] = Group(self.world, name, MEMBERS[kind], topic_name, size)
+        return self.known_groups[name]
+
+    async def _episode(self):
+        world, auditor = self.world, self.auditor
+        admin, clients = Admin(world, "admin"), self._choose_clients()
+        groups = [self._choose_group(kind) for kind in (*MEMBERS, "share") if world.chance(0.3)]
+        members = [member for group in groups for member in group.members]
+        self.faults.victims = clients + members
+        for client in (admin, *clients, *members):
+            client.start()
+        await asyncio.sleep(self.random.choice((0, 10, 20)))
+        await self.faults.inject(self.random.uniform(10, 50))
+        await self._end_faults()
+
+        await asyncio.gather(*(_finish(client) for client in (admin, *clients) if client.is_alive))
+        await auditor.check_writes([one for one in world.model.partitions() if one.writes])
+        await world.eventually(auditor.check_transactions_ended)
+        await auditor.check_records()
+        await asyncio.gather(*map(self._finish_group, groups))
+        await auditor.check_offsets()
+        await world.eventually(auditor.check_health)
+
+    async def _finish_group(self, group):
+        async def check_liveness():
+            if isinstance(group, ShareGroup):  # retention may have deleted what is still undelivered
+                for partition in group.partitions():
+                    await self.auditor.must(self.auditor.fetch, partition, partition.end_offset)
+            await group.check_liveness()
+
+        members = [member for member in group.members if member.is_alive]
+        await asyncio.gather(*(member.wait_for_progress() for member in members))
+        await self.world.eventually(check_liveness)
+        for member in members:
+            member.kill()
+            if self.world.chance(0.5):
+                with suppress(NetworkException):
+                    await member.must_finish(member.leave())
+                member.kill()
+
+    async def _idle(self):
+        """Background jobs meet faults too."""
+        self.faults.victims = []
+        if self.world.chance(0.3):
+            await self.faults.inject(1)
+        await self.world.loop.leap(self.random.choice((HOUR, 2 * DAY, 10 * DAY, 40 * DAY)), steps=3)
+        await self._end_faults()
+
+    async def _end_faults(self):
+        world = self.world
+        self.faults.heal()
+        _require_started(await world.machine.start())
+        await asyncio.sleep(max(0, world.threads.busy_until - world.loop.now))
+        if world.device.has_failed_sync:  # the only fault that may need a restart
+            await self.auditor.check_failures_are_reported()
+            _require_started(await self.faults.restart())
+
+
+async def _finish(client):
+    await client.wait_for_progress()
+    client.kill()
+
+
+def _require_started(error):
+    require(error is None, "startup failed", error)

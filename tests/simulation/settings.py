@@ -1,0 +1,57 @@
+"""The broker and topic settings that a seed chooses from. A setting that is not chosen keeps its default."""
+
+from tests.simulation.loop import DAY, HOUR, MINUTE
+
+REQUIRED = {
+    "listeners": "PLAINTEXT://127.0.0.1:9092",
+    "log.dirs": "/data",
+    "num.recovery.threads.per.data.dir": 1,  # recovery uses real threads, whose order no seed controls
+}
+SHARD_COUNTS = (
+    "offsets.topic.num.partitions",
+    "transaction.state.log.num.partitions",
+    "share.coordinator.state.topic.num.partitions",
+)
+BROKER = {
+    "ottla.flush.policy": ("fsync", "os"),
+    "log.dirs": ("/data", "/data,/more"),
+    "log.roll.ms": (10_000, HOUR * 1000),
+    "log.retention.check.interval.ms": (7_000, 30_000),
+    "log.flush.offset.checkpoint.interval.ms": (5_000,),
+    "log.segment.delete.delay.ms": (0, 5_000),
+    "log.index.interval.bytes": (1, 200),
+    "metadata.log.segment.ms": (5_000, HOUR * 1000),
+    "metadata.max.retention.ms": (5_000, HOUR * 1000),
+    "metadata.log.max.snapshot.interval.ms": (3_000, MINUTE * 1000),
+    "metadata.log.max.record.bytes.between.snapshots": (500,),
+    "offsets.retention.minutes": (60, 90 * DAY // MINUTE),
+    "transactional.id.expiration.ms": (DAY * 1000,),
+    "group.initial.rebalance.delay.ms": (0,),
+    "share.coordinator.snapshot.update.records.per.snapshot": (3,),
+    "share.coordinator.state.topic.prune.interval.ms": (10_000,),
+}
+TOPIC = {
+    "cleanup.policy": ("compact", "compact", "compact,delete"),
+    "retention.ms": (-1, -1, 20_000, DAY * 1000),
+    "retention.bytes": (-1, 2_000),
+    "segment.ms": (1, 5_000, HOUR * 1000),
+    "segment.index.bytes": (48,),
+    "min.cleanable.dirty.ratio": (0.01,),
+    "delete.retention.ms": (10_000,),
+    "message.timestamp.type": ("CreateTime", "LogAppendTime"),
+    "compression.type": ("producer", "gzip"),
+}
+
+
+def choose(random, options):
+    return {name: random.choice(values) for name, values in options.items() if random.random() < 0.4}
+
+
+def broker_settings(random):
+    if random.random() < 0.1:
+        return dict(REQUIRED)
+    return REQUIRED | dict.fromkeys(SHARD_COUNTS, random.choice((1, 2, 4))) | choose(random, BROKER)
+
+
+def topic_settings(random):
+    return {} if random.random() < 0.2 else choose(random, TOPIC)
