@@ -43,6 +43,7 @@ CONFIGS = {
 }
 PROPERTIES = {
     "log.dirs": "/data",
+    "ottla.journal.bytes": "32768",
     "log.cleaner.backoff.ms": "1000",
     "log.flush.offset.checkpoint.interval.ms": "2000",
     "log.retention.check.interval.ms": "3000",

@@ -22,8 +22,19 @@ class BackgroundTasks:
 
     def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         """Run `work` on a thread, then `done` on the loop with its exception or None. `done` may submit more."""
-        self.running += 1
+        self.begin()
         self._offload.submit(work, partial(self._finish, done))
+
+    def begin(self) -> None:
+        """Count a task that the caller runs itself, until `end`."""
+        self.running += 1
+
+    def end(self) -> None:
+        self.running -= 1
+        if not self.running:
+            waiting, self._when_idle = self._when_idle, []
+            for callback in waiting:
+                callback()
 
     def when_idle(self, callback: Callable[[], None]) -> None:
         """Call `callback` once no task is running, which may be immediately."""
@@ -36,8 +47,4 @@ class BackgroundTasks:
         try:
             done(error)
         finally:
-            self.running -= 1
-            if not self.running:
-                waiting, self._when_idle = self._when_idle, []
-                for callback in waiting:
-                    callback()
+            self.end()

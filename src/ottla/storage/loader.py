@@ -21,6 +21,7 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, bytes_to_validate, load_log
@@ -46,9 +47,21 @@ DEFERRED_BYTES: Final = 256 * 1024
 class LogLoader:
     """The open logs in Kafka's format. All methods but `recover` run on the event loop."""
 
-    __slots__ = ("_context", "_deferred", "_expiration_ms", "_recovery_threads", "_synced", "opened", "registry")
+    __slots__ = (
+        "_context",
+        "_deferred",
+        "_expiration_ms",
+        "_recovery_threads",
+        "_synced",
+        "journals",
+        "opened",
+        "registry",
+    )
 
-    def __init__(self, registry: PartitionRegistry, context: LogContext, config: BrokerConfig) -> None:
+    def __init__(
+        self, registry: PartitionRegistry, context: LogContext, config: BrokerConfig, journals: Journals
+    ) -> None:
+        self.journals = journals
         self.registry = registry
         self.opened: dict[TopicPartition, PartitionLog] = {}
         self._context = context
@@ -162,7 +175,9 @@ class LogLoader:
         point = LoadPoint(
             location.is_clean, location.recovery_point, location.log_start_offset, location.directory in self._synced
         )
-        return load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
+        log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
+        self.journals.attach(log)
+        return log
 
     def open_metadata_log(self, directory: LogDirectory, config: LogConfig, log_start_offset: int) -> PartitionLog:
         """Open or create `__cluster_metadata-0`. Raises `KafkaStorageError`.

@@ -2,7 +2,7 @@
 
 | Task | Interval |
 | --- | --- |
-| Flush of rolled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
+| Flush of rolled and journaled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
 | Retention | `log.retention.check.interval.ms` |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
@@ -101,6 +101,7 @@ class LogMaintenance:
         )
         checkpoint_ms = settings.integer("log.flush.offset.checkpoint.interval.ms")
         scheduler.add("rolled segments", self._flush_rolled, checkpoint_ms)
+        scheduler.add("journals", logs.journals.maintain, checkpoint_ms)
         scheduler.add("checkpoints", self._checkpointer.write_soon, checkpoint_ms)
         scheduler.add("retention", self._apply_retention, settings.integer("log.retention.check.interval.ms"))
         scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))

@@ -47,6 +47,7 @@ from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -99,9 +100,10 @@ class LogManager:
             schedule_flush=self._flusher.schedule,
             syncs_appends=config.flushes_before_ack,
         )
-        self.loader = LogLoader(self._registry, self._context, config)
-        self._creator = DirectoryCreator(self._registry, self._context)
         self._background = BackgroundTasks(offload)
+        journals = Journals(self._registry, self._context, self._background, config)
+        self.loader = LogLoader(self._registry, self._context, config, journals)
+        self._creator = DirectoryCreator(self._registry, self._context)
         self._deletions = DeletionQueue(clock)
         self._checkpointer = Checkpointer(self._collect_checkpoints, self._background)
         self._moves = LogMoves(self, self._context, self._background, self._deletions)
@@ -135,6 +137,7 @@ class LogManager:
     def open(self) -> None:
         """Lock the log directories and read their identities. Raises `DirectoryError`."""
         self._registry.open()
+        self.loader.journals.open()
 
     def load(self, config_for: Callable[[str], LogConfig] | None = None) -> None:
         """Run `find_logs`, `begin`, `resolve_deleted` and `recover`."""
@@ -149,6 +152,7 @@ class LogManager:
 
     def begin(self) -> None:
         """Start modifying the directories; see `PartitionRegistry.begin`."""
+        self.loader.journals.replay()
         self._futures = self._registry.begin()
 
     def resolve_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> None:
@@ -203,10 +207,12 @@ class LogManager:
     def when_idle(self, callback: Callable[[], None]) -> None:
         """Call `callback` once no flush or background task is pending, which may be immediately."""
 
-        def flushed() -> None:
-            self._background.when_idle(callback if not self._flusher.running else partial(self.when_idle, callback))
-
-        self._flusher.when_idle(flushed)
+        if self._flusher.running:
+            self._flusher.when_idle(partial(self.when_idle, callback))
+        elif self._background.running:
+            self._background.when_idle(partial(self.when_idle, callback))
+        else:
+            callback()
 
     def close(self, broker_epoch: int = NO_BROKER_EPOCH) -> None:
         """Flush and close everything. The shutdown counts as clean only if no background work is pending."""
@@ -303,6 +309,7 @@ class LogManager:
 
     def note_moved(self, partition: TopicPartition, directory: LogDirectory) -> None:
         self._registry.note_moved(partition, directory)
+        self.loader.journals.attach(self.log(partition))
         for log_format in self.formats.loaded():
             log_format.discard(partition)
         self._checkpointer.write_soon()
@@ -320,6 +327,7 @@ class LogManager:
     def observe_flushes(self, observer: Callable[[float], None]) -> None:
         """Report the duration of each flush, in seconds."""
         self._flusher.observer = observer
+        self.loader.journals.observe(observer)
 
     # ---- records
 

@@ -39,9 +39,10 @@ def shut_down(
         for log_format in formats:
             log_format.close()
         results += [_close_log(log) for log in loader.opened.values()]
+        unclean = loader.journals.close()
         checkpointer.write_now()
         if is_idle and all(results):
-            unclean = {location.directory for location in registry.by_partition.values() if not location.is_clean}
+            unclean |= {location.directory for location in registry.by_partition.values() if not location.is_clean}
             for directory in registry.all_directories:
                 if directory not in unclean:
                     directory.write_clean_shutdown(broker_epoch)

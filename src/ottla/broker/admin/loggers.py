@@ -70,6 +70,8 @@ MODULES: Final = (
     "ottla.storage.jafka.log",
     "ottla.storage.jafka.manager",
     "ottla.storage.jafka.topic_log",
+    "ottla.storage.journal.replay",
+    "ottla.storage.journal.writer",
     "ottla.storage.kraft.log",
     "ottla.storage.loader",
     "ottla.storage.log.partition_log",

@@ -68,6 +68,8 @@ def assess(
 ) -> Eligible | None:
     """Return None unless the log is eligible. `first_dirty` and `horizon_ms` come from its previous pass."""
     config, stable_offset = log.config, log.last_stable_offset
+    if (journaled_offset := log.first_journaled_offset) is not None:  # a replay would write to the old positions
+        stable_offset = min(stable_offset, journaled_offset)
 
     def is_cleanable(segment: SegmentSummary) -> bool:
         lag_ms = config.min_compaction_lag_ms

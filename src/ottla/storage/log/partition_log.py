@@ -1,8 +1,8 @@
 """One partition's log: its segments, its four offsets, and the appends that wait for a flush.
 
-Under `ottla.flush.policy=os` the high watermark advances with the append. Under `fsync` the append schedules a flush;
-when that finishes, the high watermark advances and then the tickets complete. A failed flush makes the log read-only,
-because the kernel may have dropped the dirty pages.
+Under `ottla.flush.policy=os` the high watermark advances with the append. Under `fsync` it advances once the journal
+or a flush has made the append durable, and then the tickets complete. A failed flush makes the log read-only, because
+the kernel may have dropped the dirty pages.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
 from ottla.storage.log.producer_append import ProducerAppend
@@ -80,6 +81,7 @@ class PartitionLog:
         "high_watermark",
         "is_compacting",
         "is_moving",
+        "journal",
         "last_timed_flush",
         "log_end_offset",
         "log_start_offset",
@@ -130,6 +132,7 @@ class PartitionLog:
         """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
         """True during a move to another log directory; the cleaner must not rewrite segments."""
+        self.journal: JournalLink | None = None
         self.pending_flush = PendingFlush()
         self._context = context
         self._segments = SegmentList(segments)
@@ -310,7 +313,9 @@ class PartitionLog:
     def _publish(self) -> None:
         """Make the appended batches readable: after a flush under `fsync`, at once under `os`."""
         context = self._context
-        if context.syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
+        if self.journal is not None:
+            self.journal.commit()
+        elif context.syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
             context.schedule_flush(self)
         if not context.syncs_appends:
             self._advance_high_watermark(self.log_end_offset)
@@ -426,6 +431,8 @@ class PartitionLog:
         self._roll_limits = RollLimits(self.active, self.config)
         if context.syncs_appends:
             context.schedule_flush(self)
+        if self.journal is not None and self.config.is_compacted:
+            self.journal.release_soon()
         return new
 
     def store_snapshot(self) -> None:
@@ -473,6 +480,11 @@ class PartitionLog:
     def has_unflushed(self) -> bool:
         return self.flushed_offset < self.log_end_offset or bool(self.pending_flush)
 
+    @property
+    def first_journaled_offset(self) -> int | None:
+        """The offset from which segments must not be rewritten or moved; see `JournalLink.first_live_offset`."""
+        return None if self.journal is None else self.journal.first_live_offset()
+
     def flush_rolled(self) -> None:
         """Schedule a flush if segments were rolled since the last one.
 
@@ -497,6 +509,8 @@ class PartitionLog:
         self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
             work.add_last(partial(self.on_synced, self.log_end_offset))
+        if self.journal is not None:
+            self.journal.begin_flush()
         return work
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
@@ -507,6 +521,8 @@ class PartitionLog:
             self.fail_flush(error)
             return
         end_offset = work.end_offset
+        if self.journal is not None:
+            self.journal.end_flush(end_offset)
         if work.lacks_replacement:  # keep the recovery point, so that recovery rebuilds the epochs
             self.pending_flush.has_epoch = True
         else:
@@ -655,6 +671,8 @@ class PartitionLog:
         """Close a log that is being deleted: fail pending appends and stop threads from renaming its files."""
         self.rename_lock.revoke()
         self.failure = KafkaStorageError(f"{self.partition} was deleted")
+        if self.journal is not None:
+            self.journal.discard()
         self.settle_pending(error)
         self.retire()
 

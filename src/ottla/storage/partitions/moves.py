@@ -38,7 +38,7 @@ _log = logging.getLogger(__name__)
 
 RATE: Final = "replica.alter.log.dirs.io.max.bytes.per.second"
 PAUSE_SECONDS: Final = 0.01
-"""The polling interval while waiting for a flush or the cleaner."""
+"""The polling interval while waiting for a flush, the journal or the cleaner."""
 PACE_SECONDS: Final = 0.1
 MIN_CHUNK_BYTES: Final = 16 * 1024
 
@@ -94,6 +94,8 @@ class Move:
         self.future = future
         self.began = now
         self.log.is_moving = True
+        if self.log.journal is not None:
+            self.log.journal.release_soon()
 
     @property
     def discarded_original(self) -> str:
@@ -225,10 +227,12 @@ class LogMoves:
         else:
             limit = max(min(int(self._bytes_per_second * PACE_SECONDS), CHUNK_BYTES), MIN_CHUNK_BYTES)
             chunk = move.future.next_chunk(log.segments, limit)
-            if chunk is None:
-                self._switch(move)
-            else:
+            if chunk is not None:
                 self._copy(move, chunk)
+            elif log.first_journaled_offset is not None:  # the journal stays in the source directory
+                self._after(PAUSE_SECONDS, move, self._continue)
+            else:
+                self._switch(move)
 
     def _copy(self, move: Move, chunk: Chunk) -> None:
         try:

@@ -1,0 +1,73 @@
+"""The journals of all log directories, from their replay at startup to their removal at shutdown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.model import ZERO_TOPIC_ID
+from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.journal.file import read_quorum_epoch
+from ottla.storage.journal.layout import FILE_NAME
+from ottla.storage.journal.writer import Journal, JournaledLog
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
+from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.partitions.registry import PartitionRegistry
+
+
+class Journals:
+    """Call `replay` before anything else modifies the directories."""
+
+    def __init__(
+        self, registry: PartitionRegistry, context: LogContext, background: BackgroundTasks, config: BrokerConfig
+    ) -> None:
+        self._registry = registry
+        self._context = context
+        self._background = background
+        self._max_bytes = config.integer("ottla.journal.bytes") if context.syncs_appends else 0
+        self._by_directory: dict[LogDirectory, Journal] = {}
+
+    def open(self) -> None:
+        """Prepare a journal for each of the registry's directories, without creating files."""
+        quorum_epoch = partial(read_quorum_epoch, self._context.filesystem, self._registry.all_directories)
+        for directory in self._registry.directories if self._max_bytes else ():
+            journal = Journal(directory, self._max_bytes, self._context, self._background, quorum_epoch)
+            self._by_directory[directory] = journal
+
+    def replay(self) -> None:
+        """Apply and remove the journals that a crash left, whatever the settings are now. Raises `DirectoryError`."""
+        filesystem = self._context.filesystem
+        for directory in self._registry.directories:
+            filesystem.remove(f"{directory.path}/{FILE_NAME}.tmp")
+            if filesystem.exists(f"{directory.path}/{FILE_NAME}"):
+                self._replay(directory)
+
+    def _replay(self, directory: LogDirectory) -> None:
+        from ottla.storage.journal.replay import replay_journal  # not needed after a clean shutdown
+
+        replay_journal(self._context.filesystem, directory, self._registry.all_directories)
+
+    def attach(self, log: PartitionLog) -> None:
+        """Connect a log that was just opened or moved to its directory's journal."""
+        location = self._registry.location(log.partition)
+        journal = self._by_directory.get(location.directory)
+        if journal is not None and location.topic_id != ZERO_TOPIC_ID:
+            log.journal = JournaledLog(journal, log, location.topic_id)
+            # Replay finds the log by this file, which an earlier run may have left unsynced.
+            log.pending_flush.add_created([f"{log.directory}/{PARTITION_METADATA}"], [log.directory])
+
+    def observe(self, observer: Callable[[float], None]) -> None:
+        """Report the duration of each sync, in seconds."""
+        for journal in self._by_directory.values():
+            journal.observer = observer
+
+    def maintain(self) -> None:
+        for journal in self._by_directory.values():
+            journal.maintain()
+
+    def close(self) -> set[LogDirectory]:
+        """Remove the journals after the final flushes. Returns the directories that keep theirs. Raises `OSError`."""
+        return {directory for directory, journal in self._by_directory.items() if not journal.close()}

@@ -1,0 +1,389 @@
+"""Commits appends through the journal of their log directory, and checkpoints it so that its space can be reused.
+
+An entry copies a segment's bytes from the end of what is durable to the end of the file. The segment already has them,
+so whenever the journal is missing, full or failing, the log is simply flushed instead.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ottla.health import Problem
+from ottla.model import TopicId
+from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
+from ottla.storage.journal.layout import FILE_NAME, FrameBuilder, encode_key, half_of
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.journal_link import JournalLink
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, Segment, format_offset
+from ottla.storage.logdir.directory import LogDirectory
+
+_log = logging.getLogger(__name__)
+
+MAX_ENTRY_BYTES: Final = 128 * 1024
+"""Writing more than this twice costs more than syncing the segment."""
+BYTES_PER_FLUSH: Final = 256 * 1024
+"""Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
+PROBLEM: Final = "journal"
+
+
+class JournaledLog(JournalLink):
+    """How much of one log is durable, through either the journal or a flush."""
+
+    __slots__ = (
+        "_flushing",
+        "_flushing_position",
+        "_journal",
+        "is_discarded",
+        "is_queued",
+        "journaled_offset",
+        "key",
+        "log",
+        "position",
+        "segment",
+        "synced_offset",
+        "topic_id",
+    )
+
+    def __init__(self, journal: Journal, log: PartitionLog, topic_id: TopicId) -> None:
+        self.log = log
+        self.topic_id = topic_id
+        self.key = encode_key(log.partition, topic_id)
+        self.segment: Segment | None = None
+        """The last segment that a flush covered, so that its name and all earlier segments are durable."""
+        self.position = 0
+        """Where the next entry for `segment` starts."""
+        self.journaled_offset = 0
+        self.synced_offset = 0
+        self.is_queued = False
+        self.is_discarded = False
+        self._journal = journal
+        self._flushing: Segment | None = None
+        self._flushing_position = 0
+
+    @property
+    def is_eligible(self) -> bool:
+        """True if one small entry would make the whole log durable."""
+        log = self.log
+        active = log.active
+        return active is self.segment and active.size_bytes - self.position <= MAX_ENTRY_BYTES and not log.is_moving
+
+    def is_synced_to(self, offset: int) -> bool:
+        return self.synced_offset >= offset or self.is_discarded
+
+    def commit(self) -> None:
+        if not self.is_queued:
+            self._journal.commit(self)
+
+    def begin_flush(self) -> None:
+        self._flushing = self.log.active
+        self._flushing_position = self.log.active.size_bytes
+
+    def end_flush(self, end_offset: int) -> None:
+        if self._flushing is not self.segment or self._flushing_position > self.position:
+            self.segment, self.position = self._flushing, self._flushing_position
+        self.synced_offset = end_offset
+        self._journal.note_synced(self)
+
+    def discard(self) -> None:
+        self.is_discarded = True
+        self._journal.note_synced(self)
+
+    def first_live_offset(self) -> int | None:
+        for generation in self._journal.generations:
+            if self in generation.segments:
+                return generation.segments[self][0]
+        return None
+
+    def release_soon(self) -> None:
+        generations = self._journal.generations
+        if generations and self in generations[-1].segments:
+            self._journal.checkpoint()
+
+
+class Generation:
+    """One use of one half of the file."""
+
+    __slots__ = ("end", "is_closed", "number", "position", "segments")
+
+    def __init__(self, number: int, file_bytes: int) -> None:
+        self.number = number
+        self.position, self.end = half_of(number, file_bytes)
+        self.is_closed = False
+        """True once the generation takes no more frames."""
+        self.segments: dict[JournaledLog, list[int]] = {}
+        """The base offsets of the segments that have entries, in increasing order."""
+
+    def note_entry(self, link: JournaledLog, base_offset: int) -> None:
+        base_offsets = self.segments.get(link)
+        if base_offsets is None:
+            self.segments[link] = [base_offset]
+        elif base_offsets[-1] != base_offset:
+            base_offsets.append(base_offset)
+
+
+class Journal:
+    """The journal of one log directory. All methods run on the event loop, except where noted."""
+
+    def __init__(
+        self,
+        directory: LogDirectory,
+        max_bytes: int,
+        context: LogContext,
+        background: BackgroundTasks,
+        quorum_epoch: Callable[[], int],
+    ) -> None:
+        self.observer: Callable[[float], None] | None = None
+        self.generations: list[Generation] = []
+        """The live generations: the current one, preceded by the one that is being checkpointed."""
+        self._directory = directory
+        self._path = f"{directory.path}/{FILE_NAME}"
+        self._max_bytes = max_bytes
+        self._context = context
+        self._background = background
+        self._quorum_epoch = quorum_epoch
+        self._file: JournalFile | None = None
+        self._avoidable_flushes = 0
+        self._queue: list[JournaledLog] = []
+        self._unsynced: dict[JournaledLog, int] = {}
+        """The logs that the checkpoint waits for, with the offset that their flush must reach."""
+        self._is_writing = False
+        self._is_busy = False
+        """True while a thread creates the file or releases a generation."""
+        self._is_suspended = False
+        """True from an error until the next `maintain`."""
+        self._is_checkpoint_requested = False
+
+    # ---- commits
+
+    def commit(self, link: JournaledLog) -> None:
+        """Make a log's appends durable, together with the others of this event-loop iteration."""
+        if not link.is_eligible or self._is_suspended:
+            self._context.schedule_flush(link.log)
+        elif self._file is None:
+            self._context.schedule_flush(link.log)
+            self._create_when_worthwhile()
+        else:
+            link.is_queued = True
+            self._queue.append(link)
+            if not self._is_writing:
+                self._is_writing = True
+                self._background.begin()
+                self._context.offload.call_soon(self._write_frame)
+
+    def _write_frame(self) -> None:
+        file, generation = self._file, self.generations[-1]
+        assert file is not None
+        frame = FrameBuilder(0 if generation.is_closed else generation.end - generation.position)
+        written = self._take_entries(generation, frame)
+        if not written:
+            self._end_frame()
+            return
+        data = frame.build(file.journal_id, generation.number)
+        done = partial(self._on_frame_synced, written, time.perf_counter())
+        try:
+            file.frames.pwrite(data, generation.position)
+        except OSError as error:
+            done(error)
+            return
+        generation.position += len(data)
+        self._context.offload.sync([(file.frames, done)])
+
+    def _take_entries(self, generation: Generation, frame: FrameBuilder) -> deque[JournaledLog]:
+        """Add an entry for each queued log, or else flush it. Returns the logs that got one."""
+        queue, self._queue = self._queue, []
+        written: deque[JournaledLog] = deque()
+        for link in queue:
+            link.is_queued = False
+            log = link.log
+            if log.failure is not None or log.high_watermark == log.log_end_offset:
+                continue
+            if link.is_eligible and not self._is_suspended and self._add_entry(generation, frame, link):
+                written.append(link)
+            else:
+                self._context.schedule_flush(log)
+        return written
+
+    def _add_entry(self, generation: Generation, frame: FrameBuilder, link: JournaledLog) -> bool:
+        active = link.log.active
+        size_bytes = active.size_bytes - link.position
+        if not frame.fits(link.key, size_bytes):
+            self._is_checkpoint_requested = True
+            return False
+        try:
+            data = active.file.get().pread(size_bytes, link.position)
+        except OSError:  # the flush retries or reports it
+            return False
+        link.journaled_offset = link.log.log_end_offset
+        frame.add(link.key, active.base_offset, link.position, link.journaled_offset, data)
+        link.position = active.size_bytes
+        generation.note_entry(link, active.base_offset)
+        return True
+
+    def _on_frame_synced(self, written: deque[JournaledLog], started_at: float, error: BaseException | None) -> None:
+        if self.observer is not None:
+            self.observer(time.perf_counter() - started_at)
+        if error is None:
+            self._acknowledge(written)
+            return
+        self._suspend(error)
+        self.generations[-1].is_closed = self._is_checkpoint_requested = True  # no frame may follow a torn one
+        for link in written:
+            link.segment = None
+            self._context.schedule_flush(link.log)
+        self._end_frame()
+
+    def _acknowledge(self, written: deque[JournaledLog]) -> None:
+        try:
+            while written:
+                link = written.popleft()
+                if link.log.failure is None:
+                    link.log.mark_durable(link.journaled_offset)
+        finally:  # a callback that raises must not strand the other logs
+            if written:
+                self._context.offload.call_soon(partial(self._acknowledge, written))
+            else:
+                self._end_frame()
+
+    def _end_frame(self) -> None:
+        self._begin_checkpoint()
+        if self._queue:
+            self._context.offload.call_soon(self._write_frame)
+        else:
+            self._is_writing = False
+            self._background.end()
+
+    # ---- checkpoints
+
+    def checkpoint(self) -> None:
+        """Start flushing the logs that have entries, and then release those."""
+        self._is_checkpoint_requested = True
+        if not self._is_writing:
+            self._begin_checkpoint()
+
+    def _begin_checkpoint(self) -> None:
+        """Switch to the other half, if that is requested and it is free. No frame may be in flight."""
+        if not self._is_checkpoint_requested or self._file is None or len(self.generations) > 1:
+            return
+        self._is_checkpoint_requested = False
+        full = self.generations[0]
+        if not full.segments:
+            return
+        self.generations.append(Generation(full.number + 1, self._file.size_bytes))
+        for link in full.segments:
+            if not link.is_synced_to(link.journaled_offset):
+                self._unsynced[link] = link.journaled_offset
+                self._context.schedule_flush(link.log)
+        self._release_when_synced()
+
+    def note_synced(self, link: JournaledLog) -> None:
+        """Continue the checkpoint after a log was flushed or deleted."""
+        offset = self._unsynced.get(link)
+        if offset is not None and link.is_synced_to(offset):
+            del self._unsynced[link]
+            self._release_when_synced()
+
+    def _release_when_synced(self) -> None:
+        if len(self.generations) > 1 and not self._unsynced and not self._is_busy:
+            self._is_busy = True
+            full = self.generations[0]
+            self._background.submit(partial(self._release, full.number, self._deleted_paths(full)), self._on_released)
+
+    def _deleted_paths(self, generation: Generation) -> list[str]:
+        """Return the possible paths of deleted segments, in the order of renaming.
+
+        No flush covers them any more, but a power cut can bring them back, and they must not be torn then.
+        """
+        paths: list[str] = []
+        for link, base_offsets in generation.segments.items():
+            for base_offset in base_offsets:
+                if link.is_discarded or base_offset < link.log.segments[0].base_offset:
+                    for directory in partition_paths(self._directory, link.log.partition, link.topic_id):
+                        path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}"
+                        paths += [path, path + DELETED_SUFFIX]
+        return paths
+
+    def _release(self, generation: int, deleted_paths: list[str]) -> None:
+        """Runs on a thread."""
+        assert self._file is not None
+        sync_deleted(self._context.filesystem, deleted_paths)
+        self._file.release(generation)
+
+    def _on_released(self, error: BaseException | None) -> None:
+        self._is_busy = False
+        if error is not None:
+            self._suspend(error)
+            return
+        del self.generations[0]
+        if not self._is_writing:
+            self._begin_checkpoint()
+
+    # ---- the file
+
+    def _create_when_worthwhile(self) -> None:
+        self._avoidable_flushes += 1
+        if self._is_busy or self._background.is_stopping:
+            return
+        size_bytes = affordable_bytes(self._context.filesystem, self._directory.path, self._max_bytes)
+        if not size_bytes:
+            self._is_suspended = True
+        elif self._avoidable_flushes * BYTES_PER_FLUSH >= size_bytes:
+            self._is_busy = True
+            created: list[JournalFile] = []
+            self._background.submit(partial(self._create, size_bytes, created), partial(self._on_created, created))
+
+    def _create(self, size_bytes: int, created: list[JournalFile]) -> None:
+        """Runs on a thread."""
+        created.append(JournalFile(self._context.filesystem, self._directory.path, size_bytes, self._quorum_epoch()))
+
+    def _on_created(self, created: list[JournalFile], error: BaseException | None) -> None:
+        self._is_busy = False
+        if error is None:
+            self._file = created[0]
+            self.generations = [Generation(0, created[0].size_bytes)]
+        else:
+            self._suspend(error)
+
+    def _suspend(self, reason: object) -> None:
+        self._is_suspended = True
+        message = f"cannot use {self._path}, so each partition is flushed separately until a retry succeeds: {reason}"
+        self._context.health.report(Problem(PROBLEM, self._path, message), _log)
+
+    def maintain(self) -> None:
+        """Retry what has failed and start a checkpoint. Called periodically."""
+        if self._file is not None and not self._context.filesystem.exists(self._path):
+            self._suspend("it was deleted")
+            if not self._is_writing and not self.generations[0].segments:
+                self._close_file()
+        else:
+            self._is_suspended = False
+            self._context.health.resolve(PROBLEM, self._path)
+        self._release_when_synced()
+        self.checkpoint()
+
+    def close(self) -> bool:
+        """Remove the file after the final flushes. Returns False if it is still needed. Raises `OSError`."""
+        if self._is_writing or self._is_busy:
+            return False
+        if self._file is None:
+            return True
+        generations = self.generations
+        self._close_file()
+        for generation in generations:
+            if not all(link.is_synced_to(link.journaled_offset) for link in generation.segments):
+                return False
+            sync_deleted(self._context.filesystem, self._deleted_paths(generation))
+        remove_journal(self._context.filesystem, self._directory.path)
+        return True
+
+    def _close_file(self) -> None:
+        file, self._file = self._file, None
+        self.generations = []
+        if file is not None:
+            file.close()
