@@ -151,7 +151,7 @@ class ClassicMember(Member):
         return None
 
     async def leave(self):
-        await self.send("LEAVE_GROUP", members=[self.identity])
+        await self.send("LEAVE_GROUP", member_id="", members=[self.identity])
 
 
 class ConsumerMember(Member):
