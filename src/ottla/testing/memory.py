@@ -185,7 +185,17 @@ class MemoryFileSystem:
         clock: The source of modification times.
     """
 
-    __slots__ = ("_changes", "_clock", "_directories", "_durable_names", "_locks", "_names", "_opened", "sync_fails")
+    __slots__ = (
+        "_changes",
+        "_clock",
+        "_directories",
+        "_durable_names",
+        "_locks",
+        "_names",
+        "_opened",
+        "_power_cuts",
+        "sync_fails",
+    )
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -195,6 +205,7 @@ class MemoryFileSystem:
         self._directories: set[str] = {"/"}
         self._locks: set[str] = set()
         self._opened = 0
+        self._power_cuts = 0
         self.sync_fails: Callable[[str], bool] | None = None
         """Called with the path at each file sync, which fails if it returns True."""
 
@@ -228,11 +239,13 @@ class MemoryFileSystem:
         survivors = {path: torn[id(inode)] for path, inode in names.items()}
         found = self._successor(survivors)
         found._durable_names = dict(survivors)
+        found._power_cuts += 1
         return found
 
     def _successor(self, names: dict[str, _Inode]) -> MemoryFileSystem:
         found = MemoryFileSystem(self._clock)
         found._names = dict(names)
+        found._power_cuts = self._power_cuts
         found._directories = set(self._directories)
         return found
 
@@ -338,6 +351,9 @@ class MemoryFileSystem:
             return None
         self._locks.add(path)
         return MemoryLock(self._locks, path)
+
+    def boot_id(self) -> str:
+        return str(self._power_cuts)
 
     def descriptor_limit(self) -> int:
         return 1024

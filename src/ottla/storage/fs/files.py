@@ -18,6 +18,7 @@ from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_di
 from ottla.system import (
     IS_WINDOWS,
     WINDOWS_MESSAGE,
+    boot_id,
     descriptor_limit,
     is_cached,
     preallocate,
@@ -138,6 +139,9 @@ class FileSystem(Protocol):
 
     def lock(self, path: str) -> Lock | None:
         """Take the exclusive lock of a file, or return None when another process holds it."""
+
+    def boot_id(self) -> str:
+        """Return a string that stays the same for as long as unsynced writes survive; empty if that is unknown."""
 
     def descriptor_limit(self) -> int:
         """How many files this process may have open."""
@@ -365,6 +369,9 @@ class LocalFileSystem:
             raise
         os.close(descriptor)
         return None
+
+    def boot_id(self) -> str:
+        return boot_id()
 
     def descriptor_limit(self) -> int:
         return descriptor_limit()

@@ -40,6 +40,8 @@ class ReadableFiles(Protocol):
     def lock(self, path: str) -> Lock | None:
         """Acquire a shared lock. Returns None if a writer holds the lock."""
 
+    def boot_id(self) -> str: ...
+
     def descriptor_limit(self) -> int: ...
 
     def volume_bytes(self, path: str) -> tuple[int, int]: ...
@@ -92,6 +94,9 @@ class ReadOnlyFiles:
             return LocalLock(descriptor)
         os.close(descriptor)
         return None
+
+    def boot_id(self) -> str:
+        return self._files.boot_id()
 
     def descriptor_limit(self) -> int:
         return self._files.descriptor_limit()
@@ -318,6 +323,9 @@ class OverlayFileSystem:
     def lock(self, path: str) -> Lock | None:
         """Acquire a shared lock on the underlying file."""
         return self._below.lock(path)
+
+    def boot_id(self) -> str:
+        return self._below.boot_id()
 
     def descriptor_limit(self) -> int:
         return self._below.descriptor_limit()

@@ -235,6 +235,9 @@ class FaultyFileSystem:
     def lock(self, path: str) -> Lock | None:
         return self._files.lock(path)
 
+    def boot_id(self) -> str:
+        return self._files.boot_id()
+
     def descriptor_limit(self) -> int:
         return self._files.descriptor_limit()
 
