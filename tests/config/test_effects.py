@@ -19,9 +19,10 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.metadata.client_quotas import CONNECTION_RATE
 from ottla.broker.security import quotas
-from ottla.config.broker_config import PLAINLY_EFFECTIVE, REFUSED, BrokerConfig
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import LISTENER_SETTINGS
 from ottla.config.documentation import has_effect
+from ottla.config.effects import PLAINLY_EFFECTIVE, REFUSED
 from ottla.config.group_settings import BOUNDS, GROUP_SETTINGS
 from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.reference import SECTIONS

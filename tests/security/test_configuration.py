@@ -64,7 +64,7 @@ async def test_what_cannot_be_enforced_fails_startup_by_name(settings, message):
     ("settings", "name"),
     [
         *(({}, name) for name in BUILT_IN_CLASSES),
-        (TLS, "sasl.login.class"),
+        (TLS | {"ssl.client.auth": "required"}, "sasl.login.class"),
         (SASL, "ssl.engine.factory.class"),
         (SASL, "listener.name.other.principal.builder.class"),
         (SASL, "listener.name.sasl_plaintext.gssapi.sasl.server.callback.handler.class"),

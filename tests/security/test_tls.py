@@ -19,7 +19,8 @@ from ottla.config.values import ConfigError
 from ottla.protocol.messages.fetch import FetchResponse
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
 from ottla.security.tls.contexts import client_context
-from ottla.security.tls.principals import PrincipalMapper, distinguished_name
+from ottla.security.tls.names import distinguished_name
+from ottla.security.tls.principals import PrincipalMapper
 from ottla.security.tls.server import ServerTls
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker

@@ -25,6 +25,7 @@ from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve_config import read_config
 from ottla.cli.supervisor import notify_systemd, open_health_socket, status_line
 from ottla.config.broker_config import BrokerConfig, ConfigError
+from ottla.config.redaction import hide_private_keys
 from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
@@ -99,7 +100,11 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--read-only", metavar="DIR", help="serve this data directory without modifying it (several: DIR,DIR)"
     )
-    parser.add_argument("--listen", metavar="HOST:PORT", help="listen address (listeners); port 0 picks a free port")
+    parser.add_argument(
+        "--listen",
+        metavar="HOST:PORT",
+        help="the only address to listen on, with the configured TLS and SASL; port 0 picks a free port",
+    )
     parser.add_argument(
         "-o", dest="override", action="append", default=[], metavar="KEY=VALUE", help="override one setting"
     )
@@ -184,5 +189,5 @@ async def _report_ready_until(
 
 
 def _fail(message: str, code: int) -> int:
-    print(f"ottla: {escape(message)}", file=sys.stderr)
+    print(f"ottla: {escape(hide_private_keys(message))}", file=sys.stderr)
     return code

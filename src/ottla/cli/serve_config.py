@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from ottla.config import container
-from ottla.config.broker_config import BrokerConfig, environment_properties, parse_overrides
+from ottla.config.broker_config import BrokerConfig, parse_overrides
+from ottla.config.environment import apache_properties, bitnami_properties, environment_warnings
+from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import Source, merge_sources
+from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import META_PROPERTIES
+
+Warn = Callable[[str], None]
 
 
 def read_config(options: argparse.Namespace) -> BrokerConfig:
@@ -20,7 +25,9 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         ConfigError: A setting is invalid.
         OSError: A file cannot be read.
     """
-    properties, warnings = merge_sources(_sources(options))
+    warnings = list(environment_warnings(os.environ, is_container=options.container is not None))
+    properties, overridden = merge_sources(_sources(options, warnings.append))
+    warnings += overridden
     if options.read_only is not None and not {"node.id", "broker.id"} & properties.keys():
         properties["node.id"] = stored_node_id(options.read_only)
     if options.container is not None:
@@ -28,37 +35,90 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     config = BrokerConfig.from_properties(properties)
     if options.container is not None and _holds_unused_data(options.container, config):
         warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
+    if options.read_only is None and not config.is_clustered:
+        _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
     return config
 
 
-def _sources(options: argparse.Namespace) -> Iterator[Source]:
-    """Yield the sources from the lowest precedence to the highest."""
+def _sources(options: argparse.Namespace, warn: Warn) -> list[Source]:
+    """Return the sources from the lowest precedence to the highest."""
+    is_mounted = options.container is not None and os.path.lexists(container.MOUNTED_PROPERTIES)
+    mounted = [_file_source(container.MOUNTED_PROPERTIES, warn)] if is_mounted else []
+    sources = [*mounted, *_main_sources(options, warn), Source("-o", parse_overrides(options.override))]
+    if bitnami := bitnami_properties(os.environ):
+        _keep_existing_data(bitnami, merge_sources(sources)[0], options.container, warn)
+        sources.insert(len(mounted), Source("KAFKA_CFG_*", bitnami))
+    if options.listen is not None:
+        changes = listen_properties(options.listen, merge_sources(sources)[0])
+        if "listeners" in sources[-1].properties:  # -o wins, and its listeners need their other settings
+            changes = {"listeners": changes["listeners"]}
+        sources.insert(-1, Source("--listen", changes))
+    return sources
+
+
+def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[Source]:
     is_container = options.container is not None
-    if is_container and os.path.lexists(container.MOUNTED_PROPERTIES):
-        yield _file_source(container.MOUNTED_PROPERTIES)
     yield Source("CLUSTER_ID", container.cluster_id_properties(os.environ, is_container=is_container))
-    yield Source("the environment", environment_properties(os.environ))
+    yield Source("the environment", apache_properties(os.environ))
     if is_container:
         yield Source(container.SECRETS, container.secret_properties(os.environ))
     if options.properties is not None:
-        yield _file_source(options.properties)
+        yield _file_source(options.properties, warn)
     if options.data is not None:
         yield Source("--data", {"log.dirs": options.data})
     if options.read_only is not None:
         yield Source("--read-only", {"log.dirs": options.read_only})
-    if options.listen is not None:
-        yield Source("--listen", {"listeners": f"PLAINTEXT://{options.listen}"})
-    yield Source("-o", parse_overrides(options.override))
 
 
-def _file_source(path: str) -> Source:
-    return Source(path, read_properties(path))
+def _file_source(path: str, warn: Warn) -> Source:
+    return Source(path, read_properties(path, warn))
+
+
+def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volume: str | None, warn: Warn) -> None:
+    """Remove the Bitnami settings that would cut off data from a release that did not read them."""
+    directory = (
+        others.get("log.dirs") or others.get("log.dir") or volume or BrokerConfig.from_properties({}).log_dirs[0]
+    )
+    moves = [name for name in ("log.dirs", "log.dir") if name in bitnami and "log.dirs" not in others]
+    if not _is_formatted(directory) or any(_is_formatted(bitnami[name]) for name in moves):
+        return
+    node_id = stored_node_id(directory)
+    if node_id != others.get("node.id", others.get("broker.id", "1")).strip():
+        return
+    for name in moves + [name for name in ("node.id", "broker.id") if bitnami.get(name, node_id).strip() != node_id]:
+        del bitnami[name]
+        warn(f"KAFKA_CFG_{name.upper().replace('.', '_')} is ignored: {directory} holds the data of node {node_id}")
+
+
+def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
+    """Refuse one node of a Kafka cluster: each would report ready and keep a different part of the records."""
+    voters = config.items(name := "controller.quorum.voters")
+    controllers = set(voters or config.items(name := "controller.quorum.bootstrap.servers"))
+    is_broker_only = config.explicit("process.roles") == ("broker",)
+    is_remote = is_broker_only or any(int(voter.partition("@")[0]) != config.node_id for voter in voters)
+    remedy = (
+        "but Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "
+        "(see docs/cluster.md), or remove the setting to run one independent broker"
+    )
+    if len(controllers) > 1 or (controllers and is_remote):
+        problem = f"{name}: this describes a Kafka cluster of several nodes, {remedy}"
+        if len(controllers) > 1 or not _is_formatted(",".join(config.log_dirs)):
+            raise ConfigError(problem)
+        warn(problem)  # it may be the only broker, and has been running
+    elif config.raw.get("zookeeper.connect") or {"KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT"} & {
+        *os.environ
+    }:
+        warn(f"zookeeper.connect: this would join other brokers, {remedy}")
 
 
 def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
     is_used = os.path.realpath(directory) in map(os.path.realpath, config.log_dirs)
-    return not is_used and os.path.exists(os.path.join(directory, META_PROPERTIES))
+    return not is_used and _is_formatted(directory)
+
+
+def _is_formatted(directories: str) -> bool:
+    return any(os.path.exists(os.path.join(path.strip(), META_PROPERTIES)) for path in directories.split(","))
 
 
 def stored_node_id(directories: str) -> str:

@@ -6,8 +6,9 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from urllib.parse import unquote
 
-from ottla.config.properties import format_properties, read_properties
+from ottla.config.properties import decode_properties, format_properties, read_properties
 from ottla.config.values import ConfigError
 
 
@@ -33,16 +34,44 @@ def read_profile(name: str) -> dict[str, str]:
 
 
 def write_profile(name: str, properties: Mapping[str, str]) -> None:
-    """Create or replace a profile atomically, readable only by its owner. Raises `ConfigError` or `OSError`."""
+    """Create or replace a profile atomically, readable only by its owner. Raises `ConfigError` or `OSError`.
+
+    Relative file names are stored as absolute ones, so that the profile works in every directory.
+    """
     from tempfile import TemporaryDirectory
 
+    text = format_properties({key: _with_absolute_paths(key, value, properties) for key, value in properties.items()})
+    decode_properties(text.encode())  # refuse what could not be read back
     path = profile_path(name).resolve()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with TemporaryDirectory(dir=path.parent) as staging:
         staged = Path(staging, path.name)
         staged.touch(mode=0o600)
-        staged.write_text(format_properties(properties), encoding="utf-8")
+        staged.write_text(text, encoding="utf-8")
         staged.replace(path)
+
+
+def _with_absolute_paths(key: str, value: str, properties: Mapping[str, str]) -> str:
+    patterns = [
+        rf"(\$\{{{re.escape(provider)}:)([^}}:]+)(?=:)"
+        for provider in properties.get("config.providers", "").replace(",", " ").split()
+    ]
+    if key.endswith(".location") and value != "probe":  # librdkafka's name for the system's CAs
+        patterns.append(r"^()(.+)$")
+    elif key.endswith(".allowed.paths"):
+        patterns.append(r"(^|,)([^,]+)")
+    elif key == "sasl.jaas.config":
+        patterns.append(r"""(\bssl\.\w+\.location\s*=\s*["'])([^"']+)""")
+    elif key.endswith(".url") and re.match(r"file:[^/$]", value):
+        return Path(_absolute(unquote(value.removeprefix("file:")))).as_uri()
+    for pattern in patterns:
+        value = re.sub(pattern, lambda found: found[1] + _absolute(found[2].strip()), value)
+    return value
+
+
+def _absolute(path: str) -> str:
+    """Symbolic links are kept, because renewing a certificate often changes their target."""
+    return path if not path or path.startswith("${") else str(Path(os.path.expanduser(path)).absolute())
 
 
 def _is_valid(name: str) -> bool:

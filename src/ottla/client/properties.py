@@ -12,6 +12,7 @@ To support another property, add a row to `PROPERTIES`.
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 from ottla.client.cluster import ClusterSettings
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
+from ottla.client.property_rules import superseded_by, why_unused
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
@@ -205,10 +207,41 @@ PROPERTIES: Final[Mapping[str, Property]] = {
 
 _ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
 
+_log = logging.getLogger(__name__)
+
 
 def canonical_name(name: str) -> str:
     """Return the Java name for a librdkafka alias, and any other name unchanged."""
     return _ALIASES.get(name, name)
+
+
+def merge_properties(*sources: Mapping[str, object]) -> dict[str, str]:
+    """Merge sources under their Java names. Later ones take precedence, and a value of None is skipped.
+
+    A protocol that is given as `SSL://host` survives a change of the address.
+    """
+    merged: dict[str, str] = {}
+    protocol = None
+    for source in sources:
+        texts = {
+            canonical_name(name): ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
+            for name, value in source.items()
+            if value is not None
+        }
+        # Reinserting keeps the order of precedence, which matters where two properties set the same field.
+        replaced = {*texts, *superseded_by(texts)}
+        merged = {name: text for name, text in merged.items() if name not in replaced} | texts
+        protocol = _named_protocol(texts) or protocol
+    if protocol and not _named_protocol(merged):
+        merged.setdefault("security.protocol", protocol)
+    return merged
+
+
+def _named_protocol(texts: Mapping[str, str]) -> str | None:
+    schemes = (
+        address.strip().rpartition("://")[0].upper() for address in texts.get("bootstrap.servers", "").split(",")
+    )
+    return next((scheme for scheme in schemes if scheme in _SECURE_PROTOCOLS), None)
 
 
 class ClientProperties:
@@ -216,6 +249,7 @@ class ClientProperties:
 
     Attributes:
         ignored: The given names that this client does not support, or that `security.protocol` does not use.
+        warnings: Why security properties have no effect. `cluster_settings` logs them.
     """
 
     def __init__(self, *sources: Mapping[str, object]) -> None:
@@ -224,26 +258,23 @@ class ClientProperties:
         Raises:
             ConfigError: A value is invalid. The message names the property.
         """
-        texts: dict[str, str] = {}
-        for source in sources:
-            for given, value in source.items():
-                if value is not None:
-                    name = canonical_name(given)
-                    texts.pop(name, None)  # keep precedence order: two properties may set the same field
-                    texts[name] = ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
+        texts = merge_properties(*sources)
         if texts.get("config.providers"):
             from ottla.config.providers import resolve_placeholders
 
             texts = {name: text.strip() for name, text in resolve_placeholders(texts).items()}
         for name, text in texts.items():
             reject_custom_class(name, name, text)
-        for address in texts.get("bootstrap.servers", "").split(","):
-            scheme = address.strip().rpartition("://")[0].upper()
-            if scheme in _SECURE_PROTOCOLS:  # SSL://host must not fall back to plaintext
-                texts.setdefault("security.protocol", scheme)
-        protocol = texts.get("security.protocol", "").lower()
-        unused = tuple(f"{layer}." for layer in ("ssl", "sasl") if layer not in protocol)
-        self.ignored = tuple(name for name in texts if name not in PROPERTIES or name.startswith(unused))
+        if protocol := _named_protocol(texts):  # the address may have been a placeholder
+            texts.setdefault("security.protocol", protocol)
+        self.ignored = tuple(name for name in texts if name not in PROPERTIES or why_unused(name, texts))
+        self.warnings = [
+            f"{name} has no effect {reason}"
+            for name in texts
+            if name in PROPERTIES and (reason := why_unused(name, texts))
+        ]
+        if protocol and protocol != texts["security.protocol"].upper():
+            self.warnings.append(f"{protocol}:// has no effect with security.protocol={texts['security.protocol']}")
         self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
 
     @classmethod
@@ -268,6 +299,11 @@ class ClientProperties:
     def cluster_settings(self, defaults: ClusterSettings | None = None) -> ClusterSettings:
         """Return the `cluster` argument of a producer, consumer or admin client. Raises `ConfigError`."""
         defaults = defaults or ClusterSettings()
+        for warning in self.warnings:
+            _log.warning("%s", warning)
+        for name in self.ignored:
+            if name not in PROPERTIES and name.lower().startswith(("ssl", "sasl", "secur")):
+                _log.warning("%s is not a supported client property and has no effect", name)
         connection = replace(defaults.connection, **self._fields("connection"))
         if self.get("security.protocol") in _SECURE_PROTOCOLS:
             from ottla.client.security.configuration import apply_security

@@ -18,31 +18,22 @@ from ottla.config.broker_settings import (
     BROKER_SETTINGS,
     DYNAMIC_ONLY_SETTINGS,
     LISTENER_PREFIX,
-    LISTENER_SETTINGS,
     broker_setting,
     is_security_setting,
 )
+from ottla.config.effects import REFUSED, ignored_settings, is_known_setting, unknown_setting
+from ottla.config.environment import environment_properties
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
 from ottla.config.listeners import OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
-from ottla.config.setting import READ_ONLY, Scope
+from ottla.config.redaction import without_value
+from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError, Value
 
-__all__ = ["BrokerConfig", "ConfigError", "environment_properties", "parse_overrides"]
-
-REFUSED: Final = {
-    "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
-    "create.topic.policy.class.name": "policies are Java classes, which cannot run here",
-    "alter.config.policy.class.name": "policies are Java classes, which cannot run here",
-}
-"""Unsupported settings that are unsafe to ignore. A non-empty value fails startup."""
+__all__ = ["BrokerConfig", "ConfigError", "environment_properties", "is_known_setting", "parse_overrides"]
 
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-ENVIRONMENT_PREFIX: Final = "KAFKA_"
-ENVIRONMENT_MARKS: Final = {"_": ".", "__": "_", "___": "-"}
-"""How underscores in a variable name map to characters of a setting name."""
-JAAS_OPTION: Final = "-Djava.security.auth.login.config="
 ADVERTISED: Final = "advertised.listeners"
 INTER_BROKER_LISTENER: Final = "inter.broker.listener.name"
 INTER_BROKER_PROTOCOL: Final = "security.inter.broker.protocol"
@@ -50,8 +41,6 @@ EVERY_DIRECTORY: Final = "*"
 LAST_CODEC: Final = 4
 """zstd; the codecs are numbered as in a batch's attributes."""
 PER_IP_OVERRIDES: Final = "max.connections.per.ip.overrides"
-PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
-"""Settings used without a configuration file. Listing them avoids importing the documentation at startup."""
 _OVERRIDE: Final = r"\[?(?P<host>[0-9a-zA-Z%._:-]+?)\]?\s*:\s*(?P<limit>-?[0-9]{1,9})"
 
 
@@ -61,31 +50,9 @@ def parse_overrides(items: Iterable[str]) -> dict[str, str]:
     for item in items:
         key, equals, value = item.partition("=")
         if not equals or not key.strip():
-            raise ConfigError(f"{item!r} is not of the form key=value")
+            raise ConfigError(f"{without_value(item)!r} is not of the form key=value")
         overrides[key.strip()] = value.strip()
     return overrides
-
-
-def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
-    """Extract settings from environment variables, as Apache Kafka's container image does.
-
-    `KAFKA_LOG_RETENTION_MS` is `log.retention.ms`; `__` is an underscore and `___` a dash. Variables that name no
-    setting are ignored, except for the JAAS file in `KAFKA_OPTS`.
-    """
-    properties: dict[str, str] = {}
-    for option in environment.get("KAFKA_OPTS", "").split():
-        if option.startswith(JAAS_OPTION):
-            properties["ottla.jaas.file"] = option.removeprefix(JAAS_OPTION).lstrip("=").removeprefix("file:")
-    for variable, value in environment.items():
-        if variable.startswith(ENVIRONMENT_PREFIX):
-            name = re.sub("_{1,3}", _setting_mark, variable.removeprefix(ENVIRONMENT_PREFIX).lower())
-            if is_known_setting(name):
-                properties[name] = value
-    return properties
-
-
-def _setting_mark(found: re.Match[str]) -> str:
-    return ENVIRONMENT_MARKS[found[0]]
 
 
 def parse_connection_overrides(text: str) -> dict[str, int]:
@@ -145,11 +112,12 @@ class BrokerConfig:
         values = {
             name: setting.parse(text) for name, text in raw.items() if (setting := broker_setting(name)) is not None
         }
-        warnings = [_unknown(name) for name in properties if not is_known_setting(name)]
+        warnings = list(dict.fromkeys(unknown_setting(name) for name in properties if not is_known_setting(name)))
         config = cls(raw, values, warnings)
         config._parse_listeners()
         config._check_custom_classes()
-        warnings += _without_effect(properties, config.listeners)
+        if ignored := ignored_settings(properties, config.listeners):  # one line, since a Kafka file has many
+            warnings.append(f"without effect here: {', '.join(ignored)}")
         config._check_consistency()
         return config
 
@@ -327,7 +295,7 @@ class BrokerConfig:
         for name, listener in explicit.items():
             if name not in names:
                 raise ConfigError(f"{ADVERTISED}: {listener} has no listener of that name")
-            if listener.binds_any_address:
+            if listener.host and listener.binds_any_address:
                 raise ConfigError(f"{ADVERTISED}: clients cannot connect to {listener}; specify a host")
 
         def advertised(listener: Listener) -> Listener:
@@ -416,6 +384,8 @@ class BrokerConfig:
         for principal in parse_super_users(self.text("super.users") or ""):
             if ":" not in principal:
                 raise ConfigError(f"super.users: {principal!r} is not of the form User:NAME; separate entries with ';'")
+            if not re.fullmatch(r"User:(?![\s*]|.*User:).+", principal):
+                self.warnings.append(f"super.users: {principal!r} matches no user; write User:NAME;User:OTHER")
 
     def check_limits(self) -> None:
         """Reject unusable limits. Raises `ConfigError`."""
@@ -466,43 +436,3 @@ def _with_one_node_id(properties: Mapping[str, str]) -> dict[str, str]:
     for text in ids.values():
         raw["node.id"] = raw["broker.id"] = text
     return raw
-
-
-def is_known_setting(name: str) -> bool:
-    """Whether `name` is a broker setting, even one that is unsupported."""
-    return name in REFUSED or name.startswith("config.providers.") or broker_setting(name) is not None
-
-
-def _unknown(name: str) -> str:
-    import difflib  # slow to import, and only needed for a typo
-
-    if re.fullmatch("[A-Za-z0-9+/]{40,}", name):  # possibly part of a private key, so do not log it
-        return "a line of base64 is not a setting; end each line of a multi-line value with a backslash"
-    near = difflib.get_close_matches(name, BROKER_SETTINGS, n=1, cutoff=0.85)
-    hint = f"; did you mean {near[0]}?" if near else ""
-    return f"{name} is not a setting and has no effect{hint}"
-
-
-def _without_effect(properties: Mapping[str, str], listeners: Iterable[Listener]) -> list[str]:
-    """Report all known settings without effect in one line, since a Kafka file has many."""
-    names = [name for name in properties if name not in PLAINLY_EFFECTIVE]
-    if not names:
-        return []
-    from ottla.config.documentation import has_effect  # large, and not needed without a configuration file
-
-    secured = tuple(f"{LISTENER_PREFIX}{listener.name.lower()}." for listener in listeners if listener.is_secured)
-
-    def is_ignored(name: str) -> bool:
-        setting = broker_setting(name)
-        if setting is None:
-            return False
-        if is_custom_class(setting.name, properties[name]):
-            return True
-        if is_security_setting(setting.name):
-            applies = bool(secured) if name == setting.name else name.startswith(secured)
-        else:
-            applies = name == setting.name or setting.name in LISTENER_SETTINGS
-        return not applies or not has_effect(Scope.BROKER, setting.name)
-
-    ignored = [name for name in names if is_ignored(name)]
-    return [f"without effect here: {', '.join(ignored)}"] if ignored else []

@@ -3,6 +3,8 @@ r"""Java's `.properties` format, as `java.util.Properties` reads it.
 A logical line is a key, a separator (`=`, `:` or whitespace) and a value. A trailing backslash continues it on the next
 line, whose indentation is ignored. `#` and `!` start comment lines. `\t`, `\n`, `\r`, `\f` and `\uXXXX` are escapes as
 in Java; any other escaped character stands for itself. The last value of a repeated key wins.
+
+Unlike in Java, a PEM block in a file needs no backslashes.
 """
 
 from __future__ import annotations
@@ -10,9 +12,10 @@ from __future__ import annotations
 import codecs
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from ottla.config.redaction import may_be_secret
 from ottla.config.values import ConfigError
 
 BLANKS: Final = " \t\f"
@@ -20,20 +23,28 @@ ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 UNICODE_DIGITS: Final = 4
 MAX_FILE_BYTES: Final = 1024 * 1024
 
+_PEM_LINE: Final = r"[A-Za-z0-9+/]*=*\s*(-----END .*)?|(Proc-Type|DEK-Info):.*"
 _NOT_IN_KEYS: Final = "\"'{\u201c\u201d\uff1a\uff1d"
 """Signs of another format (JSON, RTF) or of a word processor: quotes, a brace and full-width separators."""
 
 
-def read_properties(path: str | os.PathLike[str]) -> dict[str, str]:
-    """Read a properties file of at most 1 MiB. Raises `OSError`, or `ConfigError` naming the file."""
+def read_properties(path: str | os.PathLike[str], warn: Callable[[str], None] | None = None) -> dict[str, str]:
+    """Read a properties file of at most 1 MiB. Raises `OSError`, or `ConfigError` naming the file.
+
+    `warn` is called for each line that replaces an earlier value.
+    """
     with open(path, "rb") as file:
         data = file.read(MAX_FILE_BYTES + 1)
     if len(data) > MAX_FILE_BYTES:
         raise ConfigError(f"{path}: a properties file is limited to {MAX_FILE_BYTES:,} bytes")
     try:
-        return decode_properties(data)
+        properties = decode_properties(data)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from None
+    if warn is not None:
+        for number, key in _repeated_keys(decode_text(data)):
+            warn(f"{key} in line {number} of {path} overrides an earlier line")
+    return properties
 
 
 def decode_properties(data: bytes) -> dict[str, str]:
@@ -43,12 +54,38 @@ def decode_properties(data: bytes) -> dict[str, str]:
         ConfigError: The file is UTF-16, UTF-32 or binary, or a key is garbled. Java reads such keys as unknown ones,
             which silently drops the settings, security settings included.
     """
-    text = decode_text(data)
-    for number, line in _logical_lines(text):
+    lines = _join_pem_blocks(_logical_lines(decode_text(data)))
+    for number, line in lines:
         for character in line[: _split(line)[0]] if line.strip() else "":
             if not character.isprintable() or character in _NOT_IN_KEYS:
                 raise ConfigError(f"line {number}: unexpected character {character!a} in a key; expected key=value")
-    return parse_properties(text)
+    return _parse_lines(lines)
+
+
+def _join_pem_blocks(lines: Iterable[tuple[int, str]]) -> list[tuple[int, str]]:
+    """Attach pasted keys and certificates to their setting. Java reads each of their lines as an unknown key."""
+    joined: list[tuple[int, list[str]]] = []
+    is_inside = can_begin = False
+    for number, line in lines:
+        if (is_inside and re.fullmatch(_PEM_LINE, line)) or (can_begin and line.startswith("-----BEGIN ")):
+            joined[-1][1].append(line)
+        else:
+            joined.append((number, [line]))
+            is_inside = False
+        if "-----" in line:
+            is_inside = line.rfind("-----BEGIN ") > line.rfind("-----END ")
+        can_begin = line.rstrip().endswith(("=", "-----"))
+    return [(number, "\\n".join(parts)) for number, parts in joined]
+
+
+def _repeated_keys(text: str) -> Iterator[tuple[int, str]]:
+    values: dict[str, str] = {}
+    for number, line in _logical_lines(text):
+        key_end, value_start = _split(line)
+        key, value = line[:key_end], line[value_start:].strip()
+        if values.get(key, value) != value and not may_be_secret(key):
+            yield number, key
+        values[key] = value
 
 
 def syntax_warnings(properties: Mapping[str, str]) -> Iterator[str]:
@@ -84,8 +121,12 @@ def format_properties(properties: Mapping[str, str]) -> str:
 
 def parse_properties(text: str) -> dict[str, str]:
     """Return keys and values in the order of the file. Raises `ConfigError` for a bad `\\uXXXX`, naming the line."""
+    return _parse_lines(_logical_lines(text))
+
+
+def _parse_lines(lines: Iterable[tuple[int, str]]) -> dict[str, str]:
     properties: dict[str, str] = {}
-    for number, line in _logical_lines(text):
+    for number, line in lines:
         key_end, value_start = _split(line)
         key = _unescape(line[:key_end], number)
         # Delete first: a key that is set again takes its new place in the order.

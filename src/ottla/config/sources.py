@@ -13,10 +13,10 @@ _SHOWN: Final = ("listeners", "advertised.listeners", "listener.security.protoco
 
 
 class Source(NamedTuple):
-    """Settings from one place; `name` identifies it in warnings."""
+    """Settings from one place; `name` identifies it in warnings. A value of None unsets the setting."""
 
     name: str
-    properties: Mapping[str, str]
+    properties: Mapping[str, str | None]
 
 
 def merge_sources(sources: Iterable[Source]) -> tuple[dict[str, str], list[str]]:
@@ -26,6 +26,9 @@ def merge_sources(sources: Iterable[Source]) -> tuple[dict[str, str], list[str]]
     warnings: list[str] = []
     for source in sources:
         for name, value in source.properties.items():
+            if value is None:
+                merged.pop(name, None)
+                continue
             old = merged.get(name, value)
             if old.strip() != value.strip():
                 values = f": using {value} instead of {old}" if name in _SHOWN else ""

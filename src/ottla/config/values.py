@@ -9,6 +9,8 @@ from enum import IntEnum
 from math import isinf, isnan
 from typing import Final
 
+from ottla.config.redaction import hide_private_keys
+
 Value = bool | int | float | str | tuple[str, ...] | None
 """A typed value: lists are tuples; classes and passwords are strings."""
 
@@ -24,6 +26,9 @@ UNRESOLVED_PLACEHOLDER: Final = r"\$\{[\w.-]+:.+\}"
 
 class ConfigError(ValueError):
     """An invalid setting. The message is one line that names it."""
+
+    def __str__(self) -> str:
+        return hide_private_keys(super().__str__())
 
 
 class ConfigType(IntEnum):

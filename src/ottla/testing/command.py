@@ -46,7 +46,8 @@ def run(
     """Run COMMAND with a temporary broker, and exit with its exit code.
 
     The address is in OTTLA_BOOTSTRAP and KAFKA_BOOTSTRAP_SERVERS. OTTLA_JAVA_CONFIG and OTTLA_LIBRDKAFKA_CONFIG name
-    files of client properties. Signals are passed on, and the broker runs until COMMAND has exited.
+    files of client properties, which `ottla` commands apply by themselves.
+    Signals are passed on, and the broker runs until COMMAND has exited.
     """
     from ottla.config.broker_config import parse_overrides
     from ottla.server import StartError

@@ -63,6 +63,7 @@ MODULES: Final = (
     "ottla.security.sasl.oauthbearer",
     "ottla.security.sasl.server",
     "ottla.security.tls.server",
+    "ottla.security.tls.stores",
     "ottla.storage.cleanup.cleaner",
     "ottla.storage.cleanup.retention",
     "ottla.storage.flush.failure_marker",

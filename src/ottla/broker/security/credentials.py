@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hmac
 import logging
 import re
 import secrets
 from base64 import b64decode, b64encode
+from collections.abc import Iterator
 from typing import Final
 
 from ottla.broker.metadata.alter_scram_users import MAX_ITERATIONS, CredentialUpsertion, decide_alter_scram_users
@@ -19,7 +21,7 @@ from ottla.broker.security.delegation_tokens import DelegationTokens
 from ottla.clock import Clock
 from ottla.config.values import ConfigError
 from ottla.security.sasl.exchange import Identity
-from ottla.security.sasl.scram import MIN_ITERATIONS, RANDOM_BYTES, ScramCredential, salt_password
+from ottla.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramCredential, salt_password
 
 INITIAL_USERS: Final = "ottla.scram.initial.users"
 
@@ -59,6 +61,29 @@ def create_initial_users(metadata: MetadataController, text: str) -> Steps[None]
     committed = yield from metadata.change(lambda: _decide_initial_users(metadata.view, text))
     if committed.result:
         _log.info("created the initial SCRAM users: %s", ", ".join(metadata.view.scram_users))
+    else:
+        _log.log(
+            logging.INFO if _are_stored(metadata.view, text) else logging.WARNING,
+            "%s is not applied, because SCRAM users exist; change users and passwords with `ottla users set`",
+            INITIAL_USERS,
+        )
+
+
+def _entries(text: str) -> Iterator[tuple[str, dict[str, str]]]:
+    for entry in re.finditer(_ENTRY, text):
+        yield entry["mechanism"], {key: quoted or bare for key, quoted, bare in re.findall(_FIELD, entry["fields"])}
+
+
+def _are_stored(view: MetadataView, text: str) -> bool:
+    """Whether all initial users exist with the given passwords."""
+    for mechanism, fields in _entries(text):
+        record = view.scram_users.of(fields.get("name", "")).get(_mechanism_id(mechanism))
+        if record is None:
+            return False
+        salted = salt_password(mechanism, fields.get("password", ""), record.salt, record.iterations)
+        if hmac.digest(salted, b"Server Key", HASHES[mechanism]) != record.server_key:
+            return False
+    return not re.sub(_ENTRY, "", text)
 
 
 def _decide_initial_users(view: MetadataView, text: str) -> Decision[bool]:
@@ -67,9 +92,8 @@ def _decide_initial_users(view: MetadataView, text: str) -> Decision[bool]:
     if re.sub(_ENTRY, "", text):
         raise ConfigError(f"{INITIAL_USERS}: expected entries such as SCRAM-SHA-512=[name=admin,password=secret]")
     records: list[MetadataRecord] = []
-    for entry in re.finditer(_ENTRY, text):
-        fields = {key: quoted or bare for key, quoted, bare in re.findall(_FIELD, entry["fields"])}
-        added, errors = decide_alter_scram_users(view, [_upsertion(entry["mechanism"], fields)])
+    for mechanism, fields in _entries(text):
+        added, errors = decide_alter_scram_users(view, [_upsertion(mechanism, fields)])
         if error := errors[fields["name"]]:
             raise ConfigError(f"{INITIAL_USERS}: {error}")
         records += added

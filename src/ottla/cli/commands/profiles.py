@@ -9,10 +9,11 @@ import click
 
 from ottla.cli.common.client_config import warn_ignored
 from ottla.cli.common.options import examples, json_option, parse_settings
-from ottla.cli.common.output import DONE, Refused, print_json, print_table, report_changes, run_blocking
+from ottla.cli.common.output import DONE, Refused, print_json, print_table, report_changes, run_blocking, warn
 from ottla.client.profiles import profile_names, profile_path, read_profile, write_profile
-from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name
+from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name, merge_properties
 from ottla.config.properties import read_properties
+from ottla.config.redaction import hide_private_keys, may_be_secret
 
 _PUBLIC_SECURITY: Final = re.compile(r"security\.protocol|sasl\.mechanism|.*\.(username|location|type|algorithm)")
 
@@ -31,7 +32,10 @@ def profiles() -> None:
 @click.option("-u", "--unset", multiple=True, metavar="KEY", help="Remove a property.")
 @json_option
 def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[str, ...], as_json: bool) -> None:
-    """Create a profile or change its properties. The profile's file is rewritten without comments."""
+    """Create a profile or change its properties. The profile's file is rewritten without comments.
+
+    Relative file names are saved as absolute ones.
+    """
     changes = parse_settings(settings)
     if not (changes or file or unset):
         raise click.UsageError("nothing to change; give KEY=VALUE, --config FILE or --unset KEY")
@@ -39,10 +43,10 @@ def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[st
     def work() -> int:
         sources = (
             read_profile(name) if profile_path(name).exists() else {},
-            read_properties(file) if file else {},
+            read_properties(file, warn) if file else {},
             changes,
         )
-        merged = {canonical_name(key): value for source in sources for key, value in source.items()}
+        merged = merge_properties(*sources)
         for key in unset:
             if merged.pop(canonical_name(key), None) is None:
                 raise Refused(f"profile {name!r} has no property {key!r}")
@@ -71,7 +75,11 @@ def show(name: str, as_json: bool) -> None:
     """Show a profile's properties. Values that may be secret are hidden."""
 
     def work() -> int:
-        shown = {key: value if _is_public(canonical_name(key)) else None for key, value in read_profile(name).items()}
+        shown = {
+            key: hide_private_keys(value) if _is_public(canonical_name(key)) else None
+            for key, value in read_profile(name).items()
+            if not may_be_secret(key)
+        }
         if as_json:
             print_json(shown)
         else:

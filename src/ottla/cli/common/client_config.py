@@ -7,6 +7,7 @@ flags such as `-b` and `--acks`.
 from __future__ import annotations
 
 import logging
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -18,8 +19,9 @@ from click.core import ParameterSource
 from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.profiles import read_profile
-from ottla.client.properties import PROPERTIES, ClientProperties
+from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name
 from ottla.config.properties import read_properties, syntax_warnings
+from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.values import ConfigError
 
 _SOURCES: Final = "ottla.property_sources"
@@ -28,16 +30,35 @@ _SOURCES: Final = "ottla.property_sources"
 def load_properties(profile: str | None, files: Sequence[str], overrides: Mapping[str, str]) -> ClientProperties:
     """Read and validate the running command's properties. Raises `click.UsageError` or `ConfigError`."""
     try:
-        sources = [*([read_profile(profile)] if profile else []), *map(read_properties, files), overrides]
+        sources = [
+            *([read_profile(profile)] if profile else []),
+            *(read_properties(file, warn) for file in files),
+            overrides,
+        ]
     except OSError as error:
         raise click.UsageError(f"cannot read {describe_os_error(error)}") from None
     for source in sources:
         for warning in syntax_warnings(source):
             warn(warning)
     click.get_current_context().meta[_SOURCES] = sources
+    sources.insert(0, _temporary_login(client_properties()))
     properties = client_properties()
     warn_ignored(properties)
     return properties
+
+
+def _temporary_login(given: ClientProperties) -> dict[str, str]:
+    """Return the credentials of `ottla run --secure`, but only for a command that connects to its broker."""
+    try:
+        login = read_properties(os.environ["OTTLA_JAVA_CONFIG"])
+    except (KeyError, OSError):
+        return {}
+    addresses = (login.pop("bootstrap.servers", ""), given.bootstrap or "")
+    if len({address.rpartition("://")[2].replace("localhost", "127.0.0.1") for address in addresses}) > 1:
+        return {}
+    if given.get("sasl.username"):
+        login.pop("sasl.jaas.config", None)
+    return login
 
 
 def client_properties(**flags: str) -> ClientProperties:
@@ -50,9 +71,12 @@ def client_properties(**flags: str) -> ClientProperties:
     if context is None:
         return ClientProperties()
     flags["bootstrap"] = "bootstrap.servers"
-    defaults = {"bootstrap.servers": context.params.get("bootstrap")}
+    sources = context.meta.get(_SOURCES, ())
+    # The protocol in OTTLA_BOOTSTRAP belongs to that address, not to the cluster of a profile or file.
+    has_address = any(canonical_name(name) == "bootstrap.servers" for source in sources for name in source)
+    defaults = {} if has_address else {"bootstrap.servers": context.params.get("bootstrap")}
     given = {name: context.params[parameter] for parameter, name in flags.items() if is_given(parameter)}
-    return ClientProperties(defaults, *context.meta.get(_SOURCES, ()), given)
+    return ClientProperties(defaults, *sources, given)
 
 
 def is_given(parameter: str) -> bool:
@@ -61,14 +85,23 @@ def is_given(parameter: str) -> bool:
 
 
 def warn_ignored(properties: ClientProperties) -> None:
-    """Warn about each unsupported property. Raises `ConfigError` for a misspelled `security.protocol`."""
-    for name in properties.ignored:
-        from difflib import get_close_matches
+    """Warn about each unused property. Raises `ConfigError` for a misspelled `security.protocol`."""
+    for warning in properties.warnings:
+        warn(warning)
+    unknown = [name for name in properties.ignored if name not in PROPERTIES]
+    for warning in dict.fromkeys(map(_describe_unknown, unknown)):
+        warn(warning)
 
-        similar = get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)
-        if similar == ["security.protocol"]:  # ignoring it would connect in plaintext
-            raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
-        warn(f"ignoring unsupported client property {name!r}" + (f"; did you mean {similar[0]}?" if similar else ""))
+
+def _describe_unknown(name: str) -> str:
+    from difflib import get_close_matches
+
+    similar = get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)
+    if similar == ["security.protocol"]:  # ignoring it would connect in plaintext
+        raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
+    if may_be_secret(name) and not similar:
+        return STRAY_LINE
+    return f"ignoring unsupported client property {name!r}" + (f"; did you mean {similar[0]}?" if similar else "")
 
 
 @contextmanager
@@ -77,6 +110,7 @@ def client_logging(*, is_verbose: bool) -> Iterator[None]:
     logger = logging.getLogger("ottla.client")
     handler = logging.StreamHandler()
     handler.setFormatter(LogLines())
+    handler.addFilter(lambda record: record.name != ClientProperties.__module__)  # `warn_ignored` reports those once
     level = logger.level
     logger.addHandler(handler)
     logger.setLevel(logging.DEBUG if is_verbose else logging.WARNING)

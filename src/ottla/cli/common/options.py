@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 import click
 
 from ottla import times
+from ottla.config.redaction import without_value
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings
@@ -302,7 +303,7 @@ def parse_settings(pairs: Iterable[str]) -> dict[str, str]:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not key or not equals:
-            raise click.BadParameter(f"expected KEY=VALUE, got {pair!r}")
+            raise click.BadParameter(f"expected KEY=VALUE, got {without_value(pair)!r}")
         settings[key.strip()] = value
     return settings
 

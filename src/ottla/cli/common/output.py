@@ -16,6 +16,7 @@ from ottla.cli.common.escaping import escape, escape_json
 from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.config.redaction import hide_private_keys
 from ottla.errors import KafkaError
 
 DONE: Final = 0
@@ -138,7 +139,7 @@ def describe_os_error(error: OSError) -> str:
 def say(text: str) -> None:
     """Print one line on stderr, unless the pipe or terminal is gone."""
     try:
-        sys.stderr.write(escape(text) + "\n")
+        sys.stderr.write(escape(hide_private_keys(text)) + "\n")
         sys.stderr.flush()
     except OSError:
         drop_output(sys.stderr)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from base64 import b64encode
 from collections.abc import Callable, Mapping
@@ -20,6 +21,7 @@ from ottla.config.values import ConfigError
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
 TIMEOUT_SECONDS: Final = 10.0
 MAX_RESPONSE_BYTES: Final = 1024 * 1024
+MAX_REASON_LENGTH: Final = 300
 REFRESH_AT: Final = 0.75
 """The fraction of a token's lifetime for which it is reused. Re-authentication comes later, so it gets a new token."""
 
@@ -55,6 +57,7 @@ class _ClientCredentials:
         if properties.get("sasl.oauthbearer.header.urlencode") == "true":
             client_id, secret = quote_plus(client_id), quote_plus(secret)
         self._url = url
+        self._secret = secret
         self._authorization = "Basic " + b64encode(f"{client_id}:{secret}".encode()).decode()
         self._body = urlencode({"grant_type": "client_credentials"} | ({"scope": scope} if scope else {})).encode()
         self._tls = None
@@ -82,10 +85,10 @@ class _ClientCredentials:
             with urlopen(request, timeout=TIMEOUT_SECONDS, context=self._tls) as response:
                 body = response.read(MAX_RESPONSE_BYTES)
         except HTTPError as error:
-            error.close()
-            if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR or error.code == HTTPStatus.TOO_MANY_REQUESTS:
-                raise
-            raise ValueError(f"the token endpoint returned HTTP {error.code}; check the client id and secret") from None
+            with error:
+                if error.code >= HTTPStatus.INTERNAL_SERVER_ERROR or error.code == HTTPStatus.TOO_MANY_REQUESTS:
+                    raise
+                raise ValueError(f"the token endpoint returned HTTP {error.code}; {self._reason(error)}") from None
         except HTTPException as error:
             raise OSError(f"invalid HTTP response ({type(error).__name__})") from None
         try:
@@ -93,6 +96,15 @@ class _ClientCredentials:
             return document["access_token"].strip(), float(document.get("expires_in") or 0)
         except (ValueError, KeyError, TypeError, AttributeError):
             raise ValueError("the token endpoint's response has no access_token") from None
+
+    def _reason(self, response: HTTPError) -> str:
+        """Return the error of RFC 6749, section 5.2. Some providers quote the secret in it."""
+        try:
+            document = json.loads(response.read(MAX_RESPONSE_BYTES))
+            reason = ": ".join(filter(None, (document["error"], document.get("error_description"))))
+        except (OSError, HTTPException, ValueError, KeyError, TypeError):
+            return "check the client id and secret"
+        return repr(re.sub(rf"(?<!\w){re.escape(self._secret)}(?!\w)", "(hidden)", reason)[:MAX_REASON_LENGTH])
 
 
 def _file_token(path: str) -> str:

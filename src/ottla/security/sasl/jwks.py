@@ -6,9 +6,13 @@ import json
 import logging
 import threading
 import time
+from base64 import urlsafe_b64decode
+from http import HTTPStatus
 from http.client import HTTPException
+from socket import gaierror
 from ssl import SSLContext
 from typing import Any, Final
+from urllib.error import HTTPError, URLError
 from urllib.request import urlopen
 
 from ottla.clock import Clock
@@ -20,10 +24,16 @@ FETCH_TIMEOUT_SECONDS: Final = 10.0
 WAIT_SECONDS: Final = 2.0
 """How long after a refresh begins logins wait for it. Later ones use the cached keys."""
 MAX_DOCUMENT_BYTES: Final = 1024 * 1024
+MIN_RSA_BITS: Final = 2048
+_PUBLIC_MEMBERS: Final = ("kid", "kty", "alg", "n", "e", "crv", "x", "y")
 
 Jwk = dict[str, Any]
 
 _log = logging.getLogger(__name__)
+
+
+class _Unavailable(ConfigError):
+    """Fetching the keys failed, but a retry may succeed."""
 
 
 class SigningKeys:
@@ -45,7 +55,7 @@ class SigningKeys:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._wait_until = 0.0
-        self._keys = self._fetch()
+        self._keys = self._first_fetch()
         self._fetched_at = self._retry_at = clock.monotonic()
         if not self._keys:
             raise ConfigError(f"{JWKS_URL}: the key set contains no public signing key")
@@ -80,6 +90,19 @@ class SigningKeys:
         self._backoff = min(2 * self._backoff, self._max_backoff) if self._keys == previous else self._min_backoff
         self._retry_at = self._clock.monotonic() + self._backoff
 
+    def _first_fetch(self) -> list[Jwk]:
+        """Retry as Kafka does, for up to the maximum backoff: the provider may be starting too."""
+        deadline, pause = time.monotonic() + self._max_backoff, max(self._min_backoff, 0.01)
+        while True:
+            try:
+                return self._fetch()
+            except _Unavailable as error:
+                if time.monotonic() + pause >= deadline:
+                    raise
+                _log.warning("%s; retrying", error)
+            time.sleep(pause)
+            pause *= 2
+
     def _fetch(self) -> list[Jwk]:
         try:
             with urlopen(self._url, timeout=FETCH_TIMEOUT_SECONDS, context=self._tls) as response:
@@ -87,9 +110,31 @@ class SigningKeys:
                     raise OSError("redirected from HTTPS to an unencrypted URL")
                 document = response.read(MAX_DOCUMENT_BYTES)
         except (OSError, HTTPException, ValueError) as error:
-            raise ConfigError(f"{JWKS_URL}: cannot fetch the key set: {error}") from None
+            kind = _Unavailable if _is_temporary(error) else ConfigError
+            raise kind(f"{JWKS_URL}: cannot fetch the key set: {error}") from None
         try:
             keys = json.loads(document)["keys"]
-            return [key for key in keys if key["kty"] in ("RSA", "EC", "OKP") and key.get("use", "sig") == "sig"]
+            return [{name: key[name] for name in _PUBLIC_MEMBERS if name in key} for key in keys if _can_verify(key)]
         except (ValueError, KeyError, TypeError, RecursionError):
             raise ConfigError(f"{JWKS_URL}: the document is not a JSON Web Key Set of at most 1 MiB") from None
+
+
+def _is_temporary(error: Exception) -> bool:
+    if isinstance(error, HTTPError):
+        return error.code >= HTTPStatus.INTERNAL_SERVER_ERROR or error.code == HTTPStatus.TOO_MANY_REQUESTS
+    cause = error.reason if isinstance(error, URLError) else error
+    return isinstance(cause, ConnectionError | TimeoutError | gaierror | HTTPException)
+
+
+def _can_verify(key: Jwk) -> bool:
+    """Apply the rules of jose4j, which Kafka uses. A malformed key does not spoil the others."""
+    try:
+        if key["kty"] not in ("RSA", "EC", "OKP") or key.get("use", "sig") != "sig":
+            return False
+        if key["kty"] == "RSA" and int.from_bytes(urlsafe_b64decode(key["n"] + "==")).bit_length() < MIN_RSA_BITS:
+            _log.warning("%s: ignoring the RSA key %r, which has under %d bits", JWKS_URL, key.get("kid"), MIN_RSA_BITS)
+            return False
+        return "verify" in key.get("key_ops", ["verify"])
+    except (KeyError, TypeError, ValueError):
+        _log.warning("%s: ignoring a malformed key", JWKS_URL)
+        return False

@@ -23,6 +23,7 @@ ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES25
 MAX_TIMESTAMP_SECONDS: Final = 10**15
 MAX_SUBJECT_LENGTH: Final = 4096
 
+_CURVES: Final = {"ES256": "P-256", "ES384": "P-384", "ES512": "P-521"}
 _TOKEN_ERRORS: Final = (jwt.PyJWTError, ValueError, TypeError, RecursionError)
 
 
@@ -53,6 +54,8 @@ class SignedTokenValidator:
             claims = self._verified_claims(token)
         except _TOKEN_ERRORS as error:
             raise InvalidToken(type(error).__name__) from None  # its message can quote the token
+        if isinstance(subject := claims.get(self._subject_claim), str):  # Kafka trims it, so denials must match that
+            claims = {**claims, self._subject_claim: subject.strip(" ")}
         return _identity(claims, self._subject_claim, self._clock.wall_ms(), self._skew_ms)
 
     def _verified_claims(self, token: str) -> Mapping[str, Any]:
@@ -60,8 +63,12 @@ class SignedTokenValidator:
         algorithm = header.get("alg")
         if algorithm not in ALGORITHMS:
             raise InvalidToken("it is not signed with a public-key algorithm")
+        if "crit" in header:
+            raise InvalidToken("it requires an unsupported extension")
         for key in self._keys.find(header.get("kid")):
-            if key.get("alg", algorithm) != algorithm:
+            if key.get("alg", algorithm) != algorithm or (
+                algorithm in _CURVES and key.get("crv") != _CURVES[algorithm]
+            ):
                 continue
             try:
                 return jwt.decode(

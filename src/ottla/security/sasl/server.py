@@ -55,7 +55,10 @@ def _exchange_factory(
             f"here or in the KafkaServer section of {config.text('ottla.jaas.file') or 'a JAAS file'}"
         )
     if mechanism == "PLAIN":
-        server = PlainServer({key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")})
+        users = {key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")}
+        if not users:
+            _log.warning('%s: nobody can log in with PLAIN; add options of the form user_NAME="PASSWORD"', setting)
+        server = PlainServer(users)
         return lambda: server
     validator = _token_validator(config, listener, options, clock)
     return lambda: OAuthBearerServer(validator)
@@ -66,9 +69,24 @@ def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: 
     modules: list[jaas.LoginModule] = []
     if (path := config.text("ottla.jaas.file")) and setting not in config.raw:
         modules = _file_modules(path, listener)
+    elif path:
+        _log.warning("%s overrides the entries for %s in %s", setting, mechanism, path)
+    source = f"ottla.jaas.file ({path})" if modules else setting if setting in config.raw else "sasl.jaas.config"
+    if modules and config.text("sasl.jaas.config"):
+        _log.warning("%s overrides sasl.jaas.config for %s on listener %s", source, mechanism, listener)
     if not modules and (text := config.text("sasl.jaas.config")):
         modules = [jaas.parse_jaas_config(setting, text)]
         jaas.check_login_modules(setting, modules)
+    serves_plain = mechanism == "PLAIN" or (source != setting and "PLAIN" in config.items("sasl.enabled.mechanisms"))
+    for module in modules:
+        users = [name for name in module.options if name.startswith("user_")]
+        if users and not (serves_plain and module.class_name == jaas.LOGIN_MODULES["PLAIN"]):
+            _log.warning(
+                "%s: listener %s ignores %s, which only PLAIN reads; create SCRAM users with `ottla users set`",
+                source,
+                listener,
+                ", ".join(users),
+            )
     entries = [module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[mechanism]]
     # As in Kafka, each option comes from the first entry that has it.
     return {name: value for options in reversed(entries) for name, value in options.items()} if entries else None
@@ -79,6 +97,8 @@ def _file_modules(path: str, listener: str) -> list[jaas.LoginModule]:
     source = "ottla.jaas.file (java.security.auth.login.config)"
     sections = jaas.parse_jaas_file(source, read_text(source, path))
     entries = sections.get(f"{listener.lower()}.KafkaServer", sections.get("KafkaServer", []))
+    if not entries:
+        _log.warning("%s: %s has no section KafkaServer or %s.KafkaServer", source, path, listener.lower())
     modules = [module for module in entries if module.class_name != jaas.KERBEROS_MODULE]
     if len(modules) < len(entries):
         _log.warning("listener %s ignores the Kerberos entry in %s", listener, path)
@@ -104,6 +124,8 @@ def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, 
         or config.items("sasl.oauthbearer.expected.audience")
     )
     if expects_signatures and not handler.endswith("UnsecuredValidatorCallbackHandler"):
+        if unused := [name for name in options if name.startswith("unsecuredValidator")]:
+            _log.warning("sasl.jaas.config: listener %s ignores %s for signed tokens", listener, ", ".join(unused))
         return SignedTokenValidator(config, options, clock)
     _log.warning(
         "listener %s accepts unsigned OAUTHBEARER tokens, so anyone can log in as any user; "

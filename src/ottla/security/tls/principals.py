@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final, NamedTuple
-
-from cryptography import x509
+from typing import Final, NamedTuple
 
 from ottla.config.values import ConfigError
 
@@ -15,7 +13,6 @@ _RULE: Final = re.compile(
     r"\s*(?:DEFAULT|RULE:(?P<pattern>(?:\\.|[^\\/])*)/(?P<replacement>(?:\\.|[^\\/])*)/(?P<case>[LU]?)[^,]*)\s*(?:,|$)"
 )
 _REFERENCE: Final = re.compile(r"\\(?P<literal>.)|\$(?P<number>[0-9]+)|\$\{(?P<name>\w+)\}")
-_JAVA_KEYWORDS: Final = ("CN", "C", "L", "ST", "O", "OU", "STREET", "DC", "UID")
 
 
 class UnmappedCertificate(ValueError):
@@ -57,25 +54,6 @@ class PrincipalMapper:
             if rule.pattern.fullmatch(subject):
                 return f"User:{rule.apply(subject)}"
         raise UnmappedCertificate(f"no rule in {MAPPING_RULES} matches {subject!r}")
-
-
-def distinguished_name(certificate: bytes) -> str:
-    """Return the subject of a DER certificate exactly as Java's X500Principal does, because ACLs contain that text."""
-    subject = x509.load_der_x509_certificate(certificate).subject
-    return ",".join("+".join(map(_format_attribute, part)) for part in reversed(subject.rdns))
-
-
-def _format_attribute(attribute: x509.NameAttribute[Any]) -> str:
-    if attribute.rfc4514_attribute_name in _JAVA_KEYWORDS:
-        escaped = re.sub(
-            r'[,=+<>#;"\\]|^[ \r]+|[ \r]+\Z', lambda match: "\\" + "\\".join(match[0]), attribute.value
-        ).replace("\0", r"\00")
-        return f"{attribute.rfc4514_attribute_name}={escaped}"
-    # Other attributes, such as an email address, appear as their DER value: SEQUENCE { SET { SEQUENCE { oid, value }}}.
-    encoded = x509.Name([attribute]).public_bytes()
-    for _ in range(3):
-        encoded = encoded[2 + max(0, encoded[1] - 0x80) :]
-    return f"{attribute.oid.dotted_string}=#{encoded[2 + encoded[1] :].hex()}"
 
 
 def _compile(pattern: str) -> re.Pattern[str]:

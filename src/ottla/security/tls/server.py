@@ -17,8 +17,10 @@ from cryptography import x509
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.config.values import ConfigError
+from ottla.security.tls.chains import check_client_usage
 from ottla.security.tls.contexts import base_context
-from ottla.security.tls.principals import MAPPING_RULES, PrincipalMapper, distinguished_name
+from ottla.security.tls.names import distinguished_name
+from ottla.security.tls.principals import MAPPING_RULES, PrincipalMapper
 from ottla.security.tls.stores import KEYSTORE_LOCATION, TRUSTSTORE_LOCATION, install_trust_store, load_key_store
 
 CLIENT_AUTH: Final = "ssl.client.auth"
@@ -76,9 +78,10 @@ class ServerTls:
     def principal(self, connection: ssl.SSLObject) -> str | None:
         """Return the principal of the client's certificate, if that identifies it. Raises `ValueError`."""
         certificate = connection.getpeercert(binary_form=True)
-        if certificate is None or self._listener.uses_sasl:
+        if certificate is None:
             return None
-        return self._mapper.principal(distinguished_name(certificate))
+        check_client_usage(certificate)
+        return None if self._listener.uses_sasl else self._mapper.principal(distinguished_name(certificate))
 
     def _reload(self, properties: Mapping[str, str]) -> None:
         try:

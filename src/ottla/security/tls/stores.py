@@ -5,6 +5,7 @@ The format is detected from the content. `ssl.keystore.type` defaults to JKS, an
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import secrets
@@ -22,6 +23,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from ottla.config.files import read_file
 from ottla.config.values import ConfigError
+from ottla.security.tls.chains import all_certificates, build_chain, trusted_certificates
+from ottla.security.tls.names import distinguished_name
 from ottla.system import anonymous_file
 
 if TYPE_CHECKING:
@@ -32,6 +35,8 @@ TRUSTSTORE_LOCATION: Final = "ssl.truststore.location"
 
 _JAVA_FORMATS: Final = {b"\xfe\xed\xfe\xed": "JKS", b"\xce\xce\xce\xce": "JCEKS"}
 _PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----", re.DOTALL)
+
+_log = logging.getLogger(__name__)
 
 
 class KeyStore(NamedTuple):
@@ -68,7 +73,8 @@ def load_key_store(properties: Mapping[str, str]) -> KeyStore | None:
     data = read_file(KEYSTORE_LOCATION, path)
     if (text := _as_pem(data)) is not None:
         return _pem_key_store(KEYSTORE_LOCATION, text, key_password)
-    return _key_store(KEYSTORE_LOCATION, *_read_pkcs12(KEYSTORE_LOCATION, path, data, store_password or key_password))
+    store = _read_pkcs12(KEYSTORE_LOCATION, path, data, store_password or key_password)
+    return _key_store(KEYSTORE_LOCATION, store.key, all_certificates(store))
 
 
 def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) -> bool:
@@ -84,7 +90,8 @@ def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) 
     if path:
         data = read_file(setting, path)
         if (text := _as_pem(data)) is None:
-            _, certificates = _read_pkcs12(setting, path, data, properties.get("ssl.truststore.password"))
+            store = _read_pkcs12(setting, path, data, properties.get("ssl.truststore.password"))
+            certificates = _trust_anchors(store, is_server=context.protocol == ssl.PROTOCOL_TLS_SERVER)
             text = "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
     elif not text:
         return False
@@ -93,6 +100,22 @@ def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) 
     except (ssl.SSLError, ValueError):
         raise ConfigError(f"{setting}: the trust store is empty or contains an invalid certificate") from None
     return True
+
+
+def _trust_anchors(store: pkcs12.PKCS12KeyAndCertificates, *, is_server: bool) -> list[x509.Certificate]:
+    """A client also trusts its own issuers: unlike a server, it checks the name in its peer's certificate."""
+    if not is_server:
+        return all_certificates(store)
+    trusted = trusted_certificates(store)
+    if others := [
+        distinguished_name(one.public_bytes(Encoding.DER)) for one in all_certificates(store) if one not in trusted
+    ]:
+        _log.warning(
+            "%s: not trusting %s, which only accompanies the private key; put the clients' CAs in a store of their own",
+            TRUSTSTORE_LOCATION,
+            "; ".join(others),
+        )
+    return trusted
 
 
 def _check_type(setting: str, store_type: str | None) -> None:
@@ -128,34 +151,28 @@ def _pem_key_store(setting: str, text: str, password: str | None) -> KeyStore:
     return _key_store(setting, key, chain)
 
 
-def _read_pkcs12(
-    setting: str, path: str, data: bytes, password: str | None
-) -> tuple[PrivateKeyTypes | None, list[x509.Certificate]]:
+def _read_pkcs12(setting: str, path: str, data: bytes, password: str | None) -> pkcs12.PKCS12KeyAndCertificates:
     if java_format := _JAVA_FORMATS.get(data[:4]):
         raise ConfigError(
             f"{setting}: {java_format} stores are not supported; convert it with: keytool -importkeystore "
             f"-srckeystore {shlex.quote(path)} -destkeystore {shlex.quote(path + '.p12')} -deststoretype PKCS12"
         )
     try:
-        key, leaf, others = pkcs12.load_key_and_certificates(data, password.encode() if password else None)
+        return pkcs12.load_pkcs12(data, password.encode() if password else None)
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise ConfigError(
             f"{setting}: {path} is not a PEM or PKCS12 file, "
             f"or {setting.replace('location', 'password')} is missing or wrong"
         ) from None
-    return key, others if leaf is None else [leaf, *others]
 
 
 def _key_store(setting: str, key: PrivateKeyTypes | None, certificates: list[x509.Certificate]) -> KeyStore:
     if key is None:
         raise ConfigError(f"{setting}: the key store contains no private key")
-    chain = [certificate for certificate in certificates if certificate.public_key() == key.public_key()][:1]
-    if not chain:
+    leaf = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
+    if leaf is None:
         raise ConfigError(f"{setting}: no certificate in the key store matches the private key")
-    # Stores hold certificates in any order, along with duplicates and unrelated trusted ones.
-    while issuers := [other for other in certificates if other.subject == chain[-1].issuer and other not in chain]:
-        chain.append(issuers[0])
-    return KeyStore(setting, key, chain)
+    return KeyStore(setting, key, build_chain(leaf, certificates))
 
 
 @contextmanager

@@ -1,0 +1,47 @@
+"""How the security properties of a client depend on each other. Names are Java's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+_KEY: Final = ("ssl.key.location", "ssl.keystore.key")
+_CHAIN: Final = ("ssl.certificate.location", "ssl.keystore.certificate.chain")
+_ALTERNATIVES: Final = (
+    (*_KEY, "ssl.keystore.location"),
+    (*_CHAIN, "ssl.keystore.location"),
+    ("ssl.truststore.location", "ssl.truststore.certificates"),
+)
+_PASSWORD_LOGIN: Final = ("sasl.username", "sasl.password")
+
+
+def superseded_by(source: Mapping[str, str]) -> Iterator[str]:
+    """Yield the properties of earlier sources that give a credential of `source` in another form."""
+    for names in _ALTERNATIVES:
+        if any(map(source.get, names)):
+            yield from names
+    if "username" in source.get("sasl.jaas.config", ""):
+        yield from _PASSWORD_LOGIN
+
+
+def why_unused(name: str, properties: Mapping[str, str]) -> str | None:
+    """Complete the sentence "`name` has no effect", or return None if it has one."""
+    protocol = properties.get("security.protocol", "PLAINTEXT").upper()
+    is_for_tokens = "oauthbearer" in name or name == "https.ca.location"
+    if "ssl." in name and not protocol.endswith("SSL"):
+        return f"with security.protocol={protocol}; use SSL or SASL_SSL"
+    if ("sasl." in name or is_for_tokens) and not protocol.startswith("SASL"):
+        return f"with security.protocol={protocol}; use SASL_SSL or SASL_PLAINTEXT"
+    mechanism = properties.get("sasl.mechanism", "").upper()
+    if mechanism and (name in _PASSWORD_LOGIN if mechanism == "OAUTHBEARER" else is_for_tokens):
+        return f"with sasl.mechanism={mechanism}"
+    if name.startswith(("ssl.truststore.", "ssl.crl.")) and _skips_verification(properties):
+        return "with enable.ssl.certificate.verification=false"
+    if name == "sasl.jaas.config" and mechanism != "OAUTHBEARER" and "tokenauth" not in properties[name]:
+        return "together with sasl.username and sasl.password" if all(map(properties.get, _PASSWORD_LOGIN)) else None
+    files = (file for file, inline in (_KEY, _CHAIN) if name == inline and properties.get(file))
+    return next((f"together with {file}" for file in files), None)
+
+
+def _skips_verification(properties: Mapping[str, str]) -> bool:
+    return properties.get("enable.ssl.certificate.verification", "").lower() in ("false", "0")

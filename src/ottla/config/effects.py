@@ -1,0 +1,121 @@
+"""Find the broker settings that are unknown or have no effect, so that none is dropped in silence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from ottla.config.broker_settings import (
+    BROKER_SETTINGS,
+    LISTENER_PREFIX,
+    LISTENER_SETTINGS,
+    broker_setting,
+    is_security_setting,
+)
+from ottla.config.java_classes import is_custom_class
+from ottla.config.listeners import JAFKA, Listener
+from ottla.config.redaction import STRAY_LINE, may_be_secret
+from ottla.config.setting import Scope
+
+REFUSED: Final = {
+    "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
+    "create.topic.policy.class.name": "policies are Java classes, which cannot run here",
+    "alter.config.policy.class.name": "policies are Java classes, which cannot run here",
+}
+"""Unsupported settings that are unsafe to ignore. A non-empty value fails startup."""
+
+PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
+"""Settings used without a configuration file. Listing them avoids importing all settings tables at startup."""
+_MECHANISMS: Final = "sasl.enabled.mechanisms"
+_FOR_ALL_MECHANISMS: Final = (_MECHANISMS, "sasl.server.max.receive.size")
+
+
+def is_known_setting(name: str) -> bool:
+    """Whether `name` is a broker setting, even one that is unsupported."""
+    return name in REFUSED or name.startswith("config.providers.") or broker_setting(name) is not None
+
+
+def similar_setting(name: str) -> str | None:
+    """Return the setting of which `name` may be a misspelling."""
+    import difflib  # slow to import, and only needed for a typo
+
+    return next(iter(difflib.get_close_matches(name.lower(), BROKER_SETTINGS, n=1, cutoff=0.85)), None)
+
+
+def unknown_setting(name: str) -> str:
+    """Return the warning for a key that is not a setting."""
+    if similar := similar_setting(name):
+        return f"{name} is not a setting and has no effect; did you mean {similar}?"
+    return STRAY_LINE if may_be_secret(name) else f"{name} is not a setting and has no effect"
+
+
+def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener]) -> list[str]:
+    """Return the keys of known settings that nothing reads, given these listeners."""
+    if properties.keys() <= PLAINLY_EFFECTIVE:
+        return []
+    from ottla.config.documentation import has_effect
+
+    views = [_ListenerView(properties, listener) for listener in listeners]
+    return [
+        key
+        for key, text in properties.items()
+        if (setting := broker_setting(key)) is not None
+        and (
+            is_custom_class(setting.name, text)
+            or not has_effect(Scope.BROKER, setting.name)
+            or not any(key in view.keys_read(setting.name) for view in views)
+        )
+    ]
+
+
+class _ListenerView:
+    """The settings as one listener reads them."""
+
+    def __init__(self, properties: Mapping[str, str], listener: Listener) -> None:
+        self._properties = properties
+        self._listener = listener
+        self._prefix = f"{LISTENER_PREFIX}{listener.name.lower()}."
+        self._mechanisms = self._value(_MECHANISMS).lower().replace(",", " ").split() if listener.uses_sasl else []
+
+    def keys_read(self, name: str) -> Iterator[str]:
+        """Yield the keys from which the listener takes a setting."""
+        if not self._needs(name):
+            return
+        if name.startswith("ssl.") or name in _FOR_ALL_MECHANISMS:
+            yield self._key(name)
+        elif name.startswith("sasl.oauthbearer."):
+            yield self._key(name, "oauthbearer")
+        elif is_security_setting(name):
+            yield from (self._key(name, mechanism) for mechanism in self._mechanisms)
+        else:
+            yield name
+            if name in LISTENER_SETTINGS:
+                yield self._prefix + name
+
+    def _needs(self, name: str) -> bool:
+        if name.startswith("ssl."):
+            return self._listener.uses_tls and self._tls_needs(name)
+        if name.startswith("sasl.oauthbearer."):
+            handler = self._value("sasl.server.callback.handler.class", "oauthbearer")
+            return "oauthbearer" in self._mechanisms and "Unsecured" not in handler
+        if name == "ottla.scram.initial.users" or name.startswith("delegation.token."):
+            return any(mechanism.startswith("scram-") for mechanism in self._mechanisms)
+        if name == "ottla.jafka.password":
+            return self._listener.security_protocol == JAFKA
+        return self._listener.uses_sasl or not is_security_setting(name)
+
+    def _tls_needs(self, name: str) -> bool:
+        checks_clients = self._value("ssl.client.auth") not in ("", "none")
+        if name == "ssl.principal.mapping.rules":
+            return checks_clients and not self._listener.uses_sasl
+        if name.startswith("ssl.truststore."):  # a cluster's console verifies the other brokers with it
+            return checks_clients or bool(self._properties.get("ottla.cluster.database"))
+        return True
+
+    def _key(self, name: str, mechanism: str = "") -> str:
+        """Return the most specific key that is set."""
+        keys = (f"{self._prefix}{mechanism}.{name}", self._prefix + name)
+        return next((key for key in keys if key in self._properties), name)
+
+    def _value(self, name: str, mechanism: str = "") -> str:
+        return self._properties.get(self._key(name, mechanism), "").strip()

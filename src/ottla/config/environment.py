@@ -1,0 +1,87 @@
+"""Broker settings from environment variables, as the apache/kafka and Bitnami images name them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from ottla.config.effects import is_known_setting, similar_setting
+
+APACHE_PREFIX: Final = "KAFKA_"
+BITNAMI_PREFIX: Final = "KAFKA_CFG_"
+JAAS_OPTION: Final = "-Djava.security.auth.login.config="
+
+_MARKS: Final = {"_": ".", "__": "_", "___": "-"}
+_SECURITY_WORDS: Final = r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER"
+_SECRET_FILES: Final = r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_CREDENTIALS)"
+_REMEDIES: Final = {
+    "KAFKA_CLIENT_USERS": "create users with ottla.scram.initial.users or sasl.jaas.config",
+    "KAFKA_CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
+    "KAFKA_TLS_TRUSTSTORE_FILE": "set ssl.truststore.location",
+}
+
+
+def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings in both spellings. Apache's takes precedence."""
+    return bitnami_properties(environment) | apache_properties(environment)
+
+
+def apache_properties(environment: Mapping[str, str]) -> dict[str, str]:
+    """`KAFKA_LOG_RETENTION_MS` is `log.retention.ms`; `__` is an underscore and `___` a dash.
+
+    The JAAS file in `KAFKA_OPTS` is `ottla.jaas.file`.
+    """
+    properties = {}
+    for option in environment.get("KAFKA_OPTS", "").replace('"', "").replace("'", "").split():
+        if option.startswith(JAAS_OPTION):
+            properties["ottla.jaas.file"] = option.removeprefix(JAAS_OPTION).lstrip("=").removeprefix("file:")
+    return properties | {name: environment[variable] for variable in environment if (name := _apache_name(variable))}
+
+
+def bitnami_properties(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the non-empty `KAFKA_CFG_*` variables and `KAFKA_TLS_[LISTENER_]CLIENT_AUTH`."""
+    return {name: text for variable, text in sorted(environment.items()) if text and (name := _bitnami_name(variable))}
+
+
+def environment_warnings(environment: Mapping[str, str], *, is_container: bool) -> Iterator[str]:
+    """Name the unused variables that were evidently meant for the broker. Values are never shown."""
+    for variable, text in environment.items():
+        if variable != "KAFKA_OPTS" and JAAS_OPTION in text:
+            yield f"the JAAS file in {variable} is not read; use KAFKA_OPTS or ottla.jaas.file"
+        if not (text and variable.startswith(APACHE_PREFIX)):
+            continue
+        for option in re.findall(r"-D((?:javax\.net\.ssl|jdk\.tls|com\.sun\.net\.ssl)\.[\w.]+)", text):
+            yield f"{option} in {variable} has no effect; use the ssl.* settings"
+        if not (_apache_name(variable) or _bitnami_name(variable)):
+            yield from _unused_variable(variable, is_container=is_container)
+
+
+def _unused_variable(variable: str, *, is_container: bool) -> Iterator[str]:
+    if re.fullmatch(_SECRET_FILES, variable):
+        if not is_container:
+            yield f"{variable} has no effect without --container"
+    elif variable in _REMEDIES:
+        yield f"{variable} has no effect; {_REMEDIES[variable]}"
+    elif variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable):
+        similar = similar_setting(_dotted(variable).removeprefix("cfg."))
+        yield f"{variable} names no setting and has no effect" + (f"; did you mean {similar}?" if similar else "")
+
+
+def _dotted(variable: str) -> str:
+    return re.sub("_{1,3}", lambda found: _MARKS[found[0]], variable.removeprefix(APACHE_PREFIX).lower())
+
+
+def _apache_name(variable: str) -> str | None:
+    return name if variable.startswith(APACHE_PREFIX) and is_known_setting(name := _dotted(variable)) else None
+
+
+def _bitnami_name(variable: str) -> str | None:
+    if variable.startswith("KAFKA_TLS_") and (found := re.fullmatch(r"KAFKA_TLS_(?:(\w+)_)?CLIENT_AUTH", variable)):
+        return f"listener.name.{found[1].lower()}.ssl.client.auth" if found[1] else "ssl.client.auth"
+    if not variable.startswith(BITNAMI_PREFIX):
+        return None
+    name = _dotted(variable).removeprefix("cfg.").replace(".scram.sha.", ".scram-sha-")
+    # Bitnami keeps the underscore in these listener names.
+    with_underscore = re.sub(r"\.sasl\.(ssl|plaintext)\.", r".sasl_\1.", name, count=1)
+    return next(filter(is_known_setting, (with_underscore, name)), None)

@@ -1,0 +1,47 @@
+"""`ottla serve --listen`: replace the configured listeners with one address, without weakening their security."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from ottla.config.broker_config import ADVERTISED, INTER_BROKER_LISTENER, INTER_BROKER_PROTOCOL
+from ottla.config.listeners import parse_protocol_map
+
+_INTER_BROKER: Final = (INTER_BROKER_LISTENER, INTER_BROKER_PROTOCOL)
+
+
+def listen_properties(address: str, configured: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the settings that move the best protected client listener to `address` and remove the others.
+
+    None unsets a setting. Raises `ConfigError` for an invalid protocol map or placeholder.
+    """
+    if configured.get("config.providers"):
+        from ottla.config.providers import resolve_placeholders
+
+        configured = resolve_placeholders(configured)
+    advertised = _by_name(configured.get(ADVERTISED, ""))
+    controllers = _by_name(configured.get("controller.listener.names", ""))
+    names = [name for name in _by_name(configured.get("listeners", "")) or advertised if name not in controllers]
+    internal = {key: configured[key].strip().upper() for key in _INTER_BROKER if key in configured}
+    secured = [name for name in names if any(_protection(name, configured))]
+    if not secured:
+        return {"listeners": f"PLAINTEXT://{address}"}
+    kept = max(secured, key=lambda name: (_protection(name, configured), name not in internal.values()))
+    changes: dict[str, str | None] = {"listeners": f"{kept}://{address}"}
+    changes |= {key: None for key, name in internal.items() if name != kept}
+    if advertised.keys() - controllers.keys() - {kept}:
+        changes[ADVERTISED] = advertised.get(kept)
+    return changes
+
+
+def _by_name(listeners: str) -> dict[str, str]:
+    return {item.partition(":")[0].strip().upper(): item.strip() for item in listeners.split(",") if item.strip()}
+
+
+def _protection(name: str, configured: Mapping[str, str]) -> tuple[bool, bool]:
+    """Return whether a listener authenticates its clients, and whether it encrypts."""
+    protocol = parse_protocol_map(configured.get("listener.security.protocol.map", "")).get(name, name)
+    client_auth = configured.get(f"listener.name.{name.lower()}.ssl.client.auth", configured.get("ssl.client.auth", ""))
+    uses_tls = protocol.endswith("SSL")
+    return protocol.startswith("SASL") or (uses_tls and client_auth.strip() == "required"), uses_tls

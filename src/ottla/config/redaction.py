@@ -1,0 +1,30 @@
+"""Keep misplaced secrets out of messages."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+STRAY_LINE: Final = (
+    "a line that may be a password or base64 is not a setting; end each line of a multi-line value with a backslash"
+)
+
+
+def may_be_secret(key: str) -> bool:
+    """Whether an unknown key is unlike a setting's name. A stray line of a key or password is parsed as a key."""
+    return re.fullmatch(r"[A-Za-z]+(\.[\w-]*)+|[A-Za-z]+([._-]+[A-Za-z]+)+|[a-z]{1,12}", key) is None or (
+        key.startswith("eyJ")  # a JSON Web Token
+    )
+
+
+def hide_private_keys(text: str) -> str:
+    """Replace PEM private keys, which may have been given in place of a file name or any other value."""
+    if "PRIVATE KEY-----" not in text:
+        return text
+    return re.sub(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)", "(a private key)", text)
+
+
+def without_value(item: str) -> str:
+    """Return the part of a malformed `key=value` argument that is safe to quote."""
+    key = re.split(r"[\s:=]", item.strip(), maxsplit=1)[0]
+    return "..." if may_be_secret(key) else key if key == item else f"{key}..."
