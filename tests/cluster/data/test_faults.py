@@ -7,11 +7,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.cluster.data import collector, restore, writer
+from ottla.cluster.data import collector, writer
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
+from ottla.storage.remote import restore
 from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled
 from tests.cluster.proxy import Proxy
 from tests.cluster.safeguards import control

@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.cluster.data.segments import BLOCK_BYTES, SealedSegment, download_block, read_exactly
+from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.store import ObjectStore
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
+from ottla.storage.remote import SealedSegment
 
 MAX_DOWNLOADS: Final = 8
 MAX_BLOCKS: Final = 20_000

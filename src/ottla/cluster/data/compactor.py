@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import (
-    SealedSegment,
     delete_segments,
     download_segment,
     insert_segment,
-    open_downloaded,
     upload_segment,
 )
 from ottla.cluster.data.writer import LeaseWriter
@@ -24,12 +22,7 @@ from ottla.cluster.errors import CorruptData
 from ottla.cluster.store import ObjectStore
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
-from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
-from ottla.storage.cleanup.eligibility import Eligible, assess
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
-from ottla.storage.log.txn_index import encode_aborted
+from ottla.storage.remote import Eligible, LogContext, SealedSegment, Segment, SegmentCompaction, adopt_cleaned, assess
 
 MAX_DIRTY_SEGMENTS: Final = 256
 """Per pass, because a pass keeps its input files open."""
@@ -56,7 +49,7 @@ class Compactor:
                 continue
             directory = self._cache.new_path("compaction")
             try:
-                await self._run_pass(partition, eligible.plan, directory, settings)
+                await self._run_pass(partition, eligible, directory, settings)
             except (CorruptData, KafkaError, OSError) as error:
                 partition.is_uncleanable = True
                 _log.error("%s is uncleanable until its leader changes: %s", partition.log.partition, error)
@@ -70,8 +63,9 @@ class Compactor:
         return assess(partition.log, partition.sealed, partition.cleaned_to, partition.delete_horizon_ms, now_ms)
 
     async def _run_pass(
-        self, partition: LedPartition, plan: CompactionPlan, directory: str, settings: BrokerConfig
+        self, partition: LedPartition, eligible: Eligible, directory: str, settings: BrokerConfig
     ) -> None:
+        plan = eligible.plan
         clean_count = sum(sealed.end_offset <= plan.first_dirty_offset for sealed in partition.sealed)
         inputs = [
             one for one in partition.sealed[: clean_count + MAX_DIRTY_SEGMENTS] if one.end_offset <= plan.end_offset
@@ -80,58 +74,40 @@ class Compactor:
             if not _may_compact(partition) or sealed.end_offset <= partition.log.log_start_offset:
                 return
             await download_segment(self._store, sealed, directory)
-        copy = self._open_copy(partition, inputs, directory)
-        memory_bytes = settings.integer("log.cleaner.dedupe.buffer.size")
-        compaction = Compaction(copy, self._context.filesystem, plan, memory_bytes, self._context.clock.wall_ms())
+        compaction = SegmentCompaction(
+            self._context,
+            partition.log,
+            eligible,
+            directory=directory,
+            inputs=inputs,
+            later=[sealed for sealed in partition.sealed if sealed.base_offset >= inputs[-1].end_offset],
+            memory_bytes=settings.integer("log.cleaner.dedupe.buffer.size"),
+        )
         try:
             # The pass has seen producer state that a failover could still take back.
             await partition.wait_committed(partition.log.log_end_offset)
-            if await self._rewrite(partition, inputs, compaction, settings):
+            if await self._rewrite(partition, compaction, settings):
                 await self._record_progress(partition, compaction)
         finally:
-            compaction.release()
-            copy.retire()
+            compaction.close()
 
-    def _open_copy(self, partition: LedPartition, inputs: Sequence[SealedSegment], directory: str) -> PartitionLog:
-        """Return a log of the downloaded inputs. Its empty last segment lists the transactions aborted after them."""
-        log, filesystem, open_files = partition.log, self._context.filesystem, self._context.open_files
-        end_offset = inputs[-1].end_offset
-        later = [sealed.aborted for sealed in partition.sealed if sealed.base_offset >= end_offset]
-        later += [encode_aborted(segment.txn_index) for segment in partition.unsealed]
-        last = Segment(filesystem, open_files, directory, end_offset, log.config)
-        filesystem.write(last.txn_index.path, b"".join(later))
-        last.txn_index.load()
-        return PartitionLog(
-            self._context,
-            log.partition,
-            directory,
-            log.config,
-            segments=[*(open_downloaded(one, filesystem, open_files, directory, log.config) for one in inputs), last],
-            log_start_offset=inputs[0].base_offset,
-            log_end_offset=end_offset,
-            epochs=log.epochs,
-            producers=log.producers,
-        )
-
-    async def _rewrite(
-        self, partition: LedPartition, inputs: Sequence[SealedSegment], compaction: Compaction, settings: BrokerConfig
-    ) -> bool:
+    async def _rewrite(self, partition: LedPartition, compaction: SegmentCompaction, settings: BrokerConfig) -> bool:
         """Swap in each rewritten group, oldest first. Returns False if the pass was abandoned."""
-        loop, steps = asyncio.get_running_loop(), compaction.steps()
+        loop = asyncio.get_running_loop()
         began, rate = loop.time(), settings.get("log.cleaner.io.max.bytes.per.second")
         assert isinstance(rate, float)
         while _may_compact(partition):
-            is_finished, group = await _step(steps)
-            if is_finished:
+            group = await _step(compaction)
+            if compaction.is_finished:
                 return True
             if group is not None:
-                replaced = [sealed for sealed in inputs if sealed.base_offset in group.replaced]
+                replaced, cleaned = group
                 try:
-                    if not await self._swap(partition, replaced, group.segment):
+                    if not await self._swap(partition, replaced, cleaned):
                         break
                 finally:
-                    group.segment.retire()
-            await asyncio.sleep(began + (compaction.bytes_read + compaction.bytes_written) / rate - loop.time())
+                    cleaned.retire()
+            await asyncio.sleep(began + compaction.io_bytes / rate - loop.time())
         return False
 
     async def _swap(self, partition: LedPartition, replaced: Sequence[SealedSegment], cleaned: Segment) -> bool:
@@ -159,22 +135,16 @@ class Compactor:
             await asyncio.sleep(SCAN_POLL_SECONDS)
         if not partition.is_serving:
             return
-        log, context = partition.log, self._context
+        log = partition.log
         # A directory of its own keeps the originals, whose names are the same, intact if a rename fails.
         directory = f"{log.directory}/{os.path.basename(sealed.object_key)}"
-        os.mkdir(directory)
-        for path in cleaned.paths():
-            if os.path.exists(path + CLEANED_SUFFIX):
-                os.rename(path + CLEANED_SUFFIX, f"{directory}/{os.path.basename(path)}")
         old = [segment for segment in log.segments if sealed.base_offset <= segment.base_offset < sealed.end_offset]
-        partition.replace_cached(
-            old, [open_downloaded(sealed, context.filesystem, context.open_files, directory, log.config)]
-        )
+        partition.replace_cached(old, [adopt_cleaned(self._context, log, cleaned, sealed, directory)])
         for emptied in {os.path.dirname(segment.path) for segment in old} - {log.directory}:
             self._cache.remove_later(emptied)
 
-    async def _record_progress(self, partition: LedPartition, compaction: Compaction) -> None:
-        progress = compaction.cleaned_up_to, compaction.next_horizon_ms
+    async def _record_progress(self, partition: LedPartition, compaction: SegmentCompaction) -> None:
+        progress = compaction.progress
 
         async def statements(connection: Connection) -> None:
             update = "update partition set cleaned_to = $3, delete_horizon = $4 where topic_id = $1 and number = $2"
@@ -189,9 +159,8 @@ def _may_compact(partition: LedPartition) -> bool:
     return partition.is_serving and partition.log.config.is_compacted and not partition.is_uncleanable
 
 
-async def _step(steps: Iterator[CleanedGroup | None]) -> tuple[bool, CleanedGroup | None]:
-    """Run one step on a thread. Returns whether the pass is finished, and a rewritten group if one is ready."""
-    running = asyncio.get_running_loop().run_in_executor(None, next, ((False, group) for group in steps), (True, None))
+async def _step(compaction: SegmentCompaction) -> tuple[list[SealedSegment], Segment] | None:
+    running = asyncio.get_running_loop().run_in_executor(None, compaction.step)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:

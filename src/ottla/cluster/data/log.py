@@ -38,11 +38,7 @@ from ottla.errors import KafkaError, KafkaStorageError, LogDirNotFound, NotLeade
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, AppendOrigin, TopicId, TopicPartition, TxnMarker
 from ottla.records.compression import Codec
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.manager import describe_producer, marker_batch
-from ottla.storage.state_store import LocalStateStore
+from ottla.storage.remote import LocalStateStore, PartitionLog, cache_context, describe_producer, marker_batch
 
 
 class ClusterLog:
@@ -51,14 +47,7 @@ class ClusterLog:
     def __init__(
         self, config: BrokerConfig, clock: Clock, offload: Offload, services: Services, cache: CacheDirectory
     ) -> None:
-        self._context = LogContext(
-            clock=clock,
-            filesystem=cache.filesystem,
-            offload=offload,
-            open_files=OpenFiles(cache.filesystem),
-            schedule_flush=lambda _: None,  # the cache is never synced; appends are passed to the committer below
-            syncs_appends=True,
-        )
+        self._context = cache_context(clock, cache.filesystem, offload)
         self._resources = Resources(services, cache, self._context, config)
         self._known = self._resources.known
         self.blocks = BlockCache(services.store, cache, offload, self._resources.cache_share_bytes)

@@ -6,10 +6,11 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 from uuid import UUID
 
-from ottla.cluster.data.segments import COLUMNS, SealedSegment
+from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.data.wal import PAGE_ROWS, PartitionKey, Run, decode_directory
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData
+from ottla.storage.remote import SealedSegment
 
 
 class WalRow(NamedTuple):

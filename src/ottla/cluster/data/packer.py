@@ -17,7 +17,7 @@ from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection, Session
 from ottla.cluster.store import ObjectStore
 from ottla.records.crc32c import crc32c
-from ottla.storage.log.segment import LOG_SUFFIX, format_offset
+from ottla.storage.remote import log_path
 
 PACK_BYTES: Final = 16 << 20
 PACK_ROWS: Final = 10_000
@@ -63,7 +63,7 @@ class _Pack:
 
 def _merge(runs: Sequence[Run], directory: str) -> tuple[Run, bytes]:
     first, last = runs[0], runs[-1]
-    path = f"{directory}/{format_offset(first.segment_base)}{LOG_SUFFIX}"
+    path = log_path(directory, first.segment_base)
     data = read_exactly(path, first.position, last.position + last.size_bytes - first.position)
     view = memoryview(data)
     if any(crc32c(view[run.position - first.position :][: run.size_bytes]) != run.checksum for run in runs):

@@ -17,20 +17,18 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
-from ottla.cluster.data.checkpoint import encode_checkpoint
 from ottla.cluster.data.manifest import Manifest
-from ottla.cluster.data.segments import SealedSegment, file_checksum
+from ottla.cluster.data.segments import file_checksum
 from ottla.cluster.data.wal import Run
 from ottla.config.log_config import LogConfig
 from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import Segment
+from ottla.storage.remote import PartitionLog, RolledSegment, SealedSegment, Segment, take_checkpoint
 
 SEAL_BYTES: Final = 64 << 20
 
@@ -41,14 +39,6 @@ def cache_config(config: LogConfig) -> LogConfig:
     """Return the settings of a topic's local logs, whose segments are small enough to restore quickly."""
     segment_bytes = min(config.segment_bytes, max(SEAL_BYTES, config.max_message_bytes))
     return config._replace(segment_bytes=segment_bytes, preallocate=False)
-
-
-class RolledSegment(NamedTuple):
-    """A segment that waits to be sealed, with the checkpoint at its end."""
-
-    segment: Segment
-    checkpoint: bytes
-    modified_ms: int
 
 
 class LedPartition:
@@ -109,7 +99,7 @@ class LedPartition:
             self.first_append_ms = now_ms
 
     def _on_roll(self, segment: Segment) -> None:
-        checkpoint = encode_checkpoint(self.log.epochs, self.log.producers)
+        checkpoint = take_checkpoint(self.log)
         self.rolled.append(RolledSegment(segment, checkpoint, self.last_append_ms))
         self.first_append_ms = None
 

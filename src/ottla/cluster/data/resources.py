@@ -10,7 +10,7 @@ from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.log.context import LogContext
+from ottla.storage.remote import LogContext
 
 
 class KnownPartition(NamedTuple):

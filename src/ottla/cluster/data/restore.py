@@ -9,10 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
 
-from ottla.cluster.data.checkpoint import encode_checkpoint, load_checkpoint
 from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
-from ottla.cluster.data.partition import RolledSegment
-from ottla.cluster.data.segments import open_downloaded
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
@@ -21,17 +18,18 @@ from ottla.cluster.store import ObjectStore
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.records.crc32c import crc32c
-from ottla.storage.fs.file_cache import OpenFiles
-from ottla.storage.fs.files import LocalFile, LocalFileSystem
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import LEADER_EPOCHS, recover_segment
-from ottla.storage.log.segment import LOG_SUFFIX, Segment, format_offset
+from ottla.storage.remote import (
+    CorruptLog,
+    LogContext,
+    PartitionLog,
+    RolledSegment,
+    StoredLog,
+    TailSegment,
+    log_path,
+    restore_log,
+)
 
 CONCURRENT_DOWNLOADS: Final = 8
-READ_AHEAD_BYTES: Final = 256 << 10
 REQUEST_BYTES: Final = 8 << 20
 """Runs within this distance in one object, or inline payloads up to this total, are fetched with one request."""
 
@@ -132,7 +130,7 @@ class _Download:
                 self.failures[run.key] = CorruptData(f"WAL row {row.seq} of lease {row.lease} fails its checksum")
         for (directory, base_offset), writes in files.items():
             os.makedirs(directory, exist_ok=True)
-            path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}"
+            path = log_path(directory, base_offset)
             with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "wb") as file:
                 for position, data in writes:
                     file.seek(position)
@@ -148,67 +146,15 @@ def open_log(
     *,
     has_sealed_files: bool,
 ) -> tuple[PartitionLog, list[RolledSegment]]:
-    """Replay a downloaded tail on its checkpoint. May run on a thread; without files it does no I/O.
-
-    Returns:
-        The log, whose `producers.expiration_ms` the caller sets, and its complete but unsealed segments.
-
-    Raises:
-        CorruptData: The checkpoint or a batch is invalid.
-        OSError: A file cannot be read or written.
-    """
-    filesystem = context.filesystem
-    epochs, producers = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}"), ProducerStates(2**62)
-    if manifest.checkpoint is not None:
-        load_checkpoint(manifest.checkpoint, epochs, producers)
+    """Open a manifest's downloaded files; see `restore_log`. Raises `CorruptData`, `OSError`."""
+    last_runs = {stored.run.segment_base: stored.run for stored in manifest.tail}.values()
+    tail = [
+        TailSegment(run.segment_base, run.end_offset, run.position + run.size_bytes, run.appended_ms)
+        for run in last_runs
+    ]
     sealed = manifest.segments if has_sealed_files else []
-    segments = [open_downloaded(one, filesystem, context.open_files, directory, config) for one in sealed]
-    rolled = []
-    for base_offset, last in {stored.run.segment_base: stored.run for stored in manifest.tail}.items():
-        # The shared descriptor cache belongs to the event loop.
-        segment = Segment(filesystem, OpenFiles(_ReadAheadFiles(), 1), directory, base_offset, config)
-        segment.attach(last.position + last.size_bytes)
-        is_rolled = last.end_offset < manifest.end_offset
-        try:
-            recover_segment(segment, producers, epochs, stores_indexes=is_rolled)
-        finally:
-            segment.file.move_to(context.open_files)
-        if segment.next_offset != last.end_offset:
-            raise CorruptData(f"the WAL has an invalid batch at offset {segment.next_offset}")
-        segments.append(segment)
-        if is_rolled:
-            rolled.append(RolledSegment(segment, encode_checkpoint(epochs, producers), last.appended_ms))
-    if not manifest.tail:
-        segments.append(Segment(filesystem, context.open_files, directory, manifest.sealed_end, config))
-    segments[-1].created_ms = context.clock.wall_ms()
-    epochs.truncate_from_start(manifest.log_start)
-    log = PartitionLog(
-        context,
-        partition,
-        directory,
-        config,
-        segments=segments,
-        log_start_offset=manifest.log_start,
-        log_end_offset=manifest.end_offset,
-        epochs=epochs,
-        producers=producers,
-    )
-    return log, rolled
-
-
-class _ReadAheadFiles(LocalFileSystem):
-    def open(self, path: str, *, create: bool = False) -> LocalFile:
-        return _ReadAheadFile(super().open(path).descriptor)
-
-
-class _ReadAheadFile(LocalFile):
-    """Spares the replay a system call per batch, after each of which it would wait for a busy event loop's GIL."""
-
-    def __init__(self, descriptor: int) -> None:
-        super().__init__(descriptor)
-        self._start, self._buffer = 0, b""
-
-    def pread(self, size_bytes: int, position: int) -> bytes:
-        if not self._start <= position <= self._start + len(self._buffer) - size_bytes:
-            self._start, self._buffer = position, super().pread(max(size_bytes, READ_AHEAD_BYTES), position)
-        return self._buffer[position - self._start : position - self._start + size_bytes]
+    stored = StoredLog(manifest.log_start, manifest.end_offset, sealed, manifest.checkpoint, tail)
+    try:
+        return restore_log(context, partition, directory, config, stored)
+    except CorruptLog as error:
+        raise CorruptData(str(error)) from error

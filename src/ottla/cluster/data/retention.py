@@ -8,7 +8,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import delete_segments
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
-from ottla.storage.cleanup.retention import SegmentInfo, find_expired
+from ottla.storage.remote import SegmentInfo, find_expired
 
 _log = logging.getLogger(__name__)
 

@@ -7,27 +7,15 @@ import errno
 import os
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import closing
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData
 from ottla.cluster.store import PART_BYTES, ObjectStore
-from ottla.config.log_config import LogConfig
-from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.crc32c import crc32c
-from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
-from ottla.storage.log.segment import (
-    LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    TXN_INDEX_SUFFIX,
-    Segment,
-    format_offset,
-)
-from ottla.storage.log.txn_index import encode_aborted
+from ottla.storage.remote import SealedSegment, Segment, describe_segment, log_path
 
 BLOCK_BYTES: Final = 4 << 20
 """The unit of checksums and downloads. Part of the stored format."""
@@ -38,46 +26,15 @@ _CHECKSUM_BYTES: Final = 4
 _LOCAL_FILES: Final = LocalFileSystem()
 
 
-class SealedSegment(NamedTuple):
-    """A row of the table `segment`."""
-
-    base_offset: int
-    end_offset: int
-    object_key: str
-    log_bytes: int
-    index_bytes: int
-    time_index_bytes: int
-    first_timestamp_ms: int
-    max_timestamp_ms: int
-    modified_ms: int
-    aborted: bytes
-    checksums: bytes
-
-    @property
-    def object_bytes(self) -> int:
-        return self.log_bytes + self.index_bytes + self.time_index_bytes
-
-    @property
-    def block_count(self) -> int:
-        return -(-self.object_bytes // BLOCK_BYTES)
-
-    def files(self) -> dict[str, tuple[int, int]]:
-        """Return the position and size of each file in the object, by suffix."""
-        return {
-            LOG_SUFFIX: (0, self.log_bytes),
-            OFFSET_INDEX_SUFFIX: (self.log_bytes, self.index_bytes),
-            TIME_INDEX_SUFFIX: (self.log_bytes + self.index_bytes, self.time_index_bytes),
-        }
+def block_count(sealed: SealedSegment) -> int:
+    return -(-sealed.object_bytes // BLOCK_BYTES)
 
 
 async def upload_segment(
     store: ObjectStore, key: str, segment: Segment, modified_ms: int, filesystem: FileSystem = _LOCAL_FILES
 ) -> SealedSegment:
     """Upload an inactive segment whose indexes are on disk. Raises `StoreError`, `OSError`."""
-    segment.load_timestamps()
-    first = next(segment.batches_from(0), None)
-    files = {segment.file.path: segment.size_bytes}
-    files |= {index.path: filesystem.size(index.path) for index in (segment.offset_index, segment.time_index)}
+    sealed, files = describe_segment(segment, filesystem, modified_ms)
     checksums = bytearray()
     blocks = _read_blocks(filesystem, files)
 
@@ -88,31 +45,18 @@ async def upload_segment(
 
     is_large = segment.size_bytes > PART_BYTES
     await store.put(key, stream() if is_large else b"".join([block async for block in stream()]))
-    log_bytes, index_bytes, time_index_bytes = files.values()
-    return SealedSegment(
-        segment.base_offset,
-        segment.next_offset,
-        key,
-        log_bytes,
-        index_bytes,
-        time_index_bytes,
-        NO_TIMESTAMP_MS if first is None else first.max_timestamp_ms,
-        segment.max_timestamp_ms,
-        modified_ms,
-        encode_aborted(segment.txn_index),
-        bytes(checksums),
-    )
+    return sealed._replace(object_key=key, checksums=bytes(checksums))
 
 
 def matches_files(sealed: SealedSegment, filesystem: FileSystem, stem: str) -> bool:
     """Return whether the files named `stem` plus a suffix hold the sealed segment's content."""
     files = {stem + suffix: size_bytes for suffix, (_, size_bytes) in sealed.files().items()}
     try:
-        aborted = filesystem.read(stem + TXN_INDEX_SUFFIX) if sealed.aborted else b""
+        has_txn_index = sealed.matches_txn_index(filesystem, stem)
         checksums = b"".join(_checksum(block) for block in _read_blocks(filesystem, files) if block)
     except OSError:
         return False
-    return (aborted, checksums) == (sealed.aborted, sealed.checksums) and all(map(filesystem.exists, files))
+    return has_txn_index and checksums == sealed.checksums and all(map(filesystem.exists, files))
 
 
 def _read_blocks(filesystem: FileSystem, files: dict[str, int]) -> Iterator[bytes]:
@@ -140,34 +84,12 @@ async def download_block(store: ObjectStore, sealed: SealedSegment, number: int)
 
 async def download_segment(store: ObjectStore, sealed: SealedSegment, directory: str) -> None:
     """Write a segment as Kafka's files, unsynced. Raises `StoreError`, `CorruptData`, `OSError`."""
-    stem = f"{directory}/{format_offset(sealed.base_offset)}"
-    os.makedirs(directory, exist_ok=True)
-    for suffix in sealed.files():
-        Path(stem + suffix).write_bytes(b"")
-    if sealed.aborted:
-        Path(stem + TXN_INDEX_SUFFIX).write_bytes(sealed.aborted)
-    for number in range(sealed.block_count):
-        await asyncio.to_thread(_write_block, sealed, stem, number, await download_block(store, sealed, number))
-    os.utime(stem + LOG_SUFFIX, ns=(sealed.modified_ms * 1_000_000, sealed.modified_ms * 1_000_000))
-
-
-def _write_block(sealed: SealedSegment, stem: str, number: int, block: memoryview) -> None:
-    for suffix, (position, size_bytes) in sealed.files().items():
-        start = position - number * BLOCK_BYTES
-        if part := block[max(start, 0) : max(start + size_bytes, 0)]:
-            with open(stem + suffix, "ab") as file:
-                file.write(part)
-
-
-def open_downloaded(
-    sealed: SealedSegment, filesystem: FileSystem, open_files: OpenFiles, directory: str, config: LogConfig
-) -> Segment:
-    """Return the segment that `download_segment` wrote."""
-    segment = Segment(filesystem, open_files, directory, sealed.base_offset, config)
-    segment.attach(sealed.log_bytes)
-    segment.next_offset = sealed.end_offset
-    segment.txn_index.load()
-    return segment
+    sealed.create_files(directory)
+    for number in range(block_count(sealed)):
+        block = await download_block(store, sealed, number)
+        await asyncio.to_thread(sealed.append_to_files, directory, number * BLOCK_BYTES, block)
+    modified_ns = sealed.modified_ms * 1_000_000
+    os.utime(log_path(directory, sealed.base_offset), ns=(modified_ns, modified_ns))
 
 
 async def insert_segment(connection: Connection, key: PartitionKey, sealed: SealedSegment) -> None:

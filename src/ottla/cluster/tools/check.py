@@ -6,9 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ottla.cluster.data.checkpoint import load_checkpoint
 from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
-from ottla.cluster.data.segments import SealedSegment, download_block
+from ottla.cluster.data.segments import block_count, download_block
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
@@ -17,9 +16,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
 from ottla.model import format_uuid
 from ottla.records.crc32c import crc32c
-from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.log.leader_epochs import LeaderEpochs
-from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.remote import CorruptLog, SealedSegment, check_checkpoint
 
 
 class Finding(NamedTuple):
@@ -66,7 +63,7 @@ def check_rows(catalog: Catalog) -> Iterator[tuple[PartitionKey, str]]:
         try:
             _check_sealed(manifest)
             manifest.check()
-        except CorruptData as error:
+        except (CorruptData, CorruptLog) as error:
             yield key, str(error)
 
 
@@ -79,7 +76,7 @@ def _check_sealed(manifest: Manifest) -> None:
         if start > (covered := max(end, manifest.log_start)):
             raise CorruptData(f"no segment holds offsets {covered} to {start - 1}")
     if manifest.checkpoint is not None:
-        load_checkpoint(manifest.checkpoint, LeaderEpochs(read_only_filesystem(), ""), ProducerStates(0))
+        check_checkpoint(manifest.checkpoint)
     elif manifest.sealed_end:
         raise CorruptData("the checkpoint is missing")
 
@@ -111,7 +108,7 @@ class _ObjectCheck:
     async def _check_segment(self, sealed: SealedSegment) -> None:
         try:
             self._check_size(sealed.object_key, sealed.object_bytes)
-            for number in range(sealed.block_count if self._is_deep else 0):
+            for number in range(block_count(sealed) if self._is_deep else 0):
                 await download_block(self._store, sealed, number)
         except CorruptData as error:
             if await self._query("select true from segment where object_key = $1", sealed.object_key):

@@ -12,25 +12,17 @@ from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.tools.catalog import Catalog, named_partitions
 from ottla.cluster.tools.migration import relocated_snapshot
-from ottla.engine import StateRecord
 from ottla.random_ids import random_uuid
 from ottla.records.control import ControlType
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.kraft.log import METADATA_PARTITION
-from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, write_quorum_state
-from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
-from ottla.storage.logdir.checkpoint_files import HIGH_WATERMARKS, LOG_START_OFFSETS, RECOVERY_POINTS
 from ottla.storage.logdir.directory import (
     CLUSTER_CACHE_MARKER,
     EXPORT_MARKER,
     LOCK_FILE,
-    META_PROPERTIES,
-    NO_BROKER_EPOCH,
-    LogDirectory,
     MetaProperties,
-    format_meta_properties,
     is_system_name,
 )
+from ottla.storage.remote import ControlBodies, ExportedMetadata, finish_exported_directory
 
 
 @contextmanager
@@ -64,31 +56,20 @@ def exporting_to(path: str, origin: str) -> Iterator[None]:
 
 def write_broker_files(path: str, catalog: Catalog, node_id: int, now_ms: int) -> None:
     """Write all but the partitions' files, as a cleanly stopped broker leaves them. Raises `OSError`."""
-    filesystem = LocalFileSystem()
-    directory, directory_id = LogDirectory(filesystem, path), random_uuid()
-    _write_metadata(directory.partition_path(METADATA_PARTITION), catalog, node_id, directory_id, now_ms)
-    manifests = {partition: catalog.manifests[key] for key, partition in named_partitions(catalog.metadata)}
-    directory.write_checkpoint(LOG_START_OFFSETS, {key: one.log_start for key, one in manifests.items()})
-    for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
-        directory.write_checkpoint(name, {key: one.end_offset for key, one in manifests.items()})
-    meta = MetaProperties(catalog.metadata.cluster_id, node_id, directory_id)
-    filesystem.replace(f"{path}/{META_PROPERTIES}", format_meta_properties(meta).encode())
-    directory.write_clean_shutdown(NO_BROKER_EPOCH)
-
-
-def _write_metadata(path: str, catalog: Catalog, node_id: int, directory_id: bytes, now_ms: int) -> None:
-    filesystem, snapshot = LocalFileSystem(), SnapshotId(catalog.metadata_end, 1)
-    filesystem.make_directory(path)
+    directory_id = random_uuid()
     bodies = ControlBodies(
         control.leader_change_body(node_id), control.snapshot_header_body, control.snapshot_footer_body()
     )
     voter = Voter(node_id, directory_id, [QuorumListener("CONTROLLER", "localhost", 9093)])
-    snapshots = MetadataSnapshots(filesystem, path, bodies)
-    snapshots.voters = {
+    voters = {
         ControlType.KRAFT_VERSION: control.kraft_version_body(),
         ControlType.KRAFT_VOTERS: control.voters_body(voter),
     }
     values = relocated_snapshot(catalog.metadata, node_id, directory_id, is_leader=True)
-    records = (StateRecord(None, value) for value in values)
-    snapshots.write(snapshot, records, contained_ms=now_ms, now_ms=now_ms)
-    write_quorum_state(filesystem, f"{path}/{FILE_NAME}", QuorumState(leader_epoch=snapshot.epoch))
+    manifests = {partition: catalog.manifests[key] for key, partition in named_partitions(catalog.metadata)}
+    finish_exported_directory(
+        path,
+        MetaProperties(catalog.metadata.cluster_id, node_id, directory_id),
+        ExportedMetadata(catalog.metadata_end, values, bodies, voters, now_ms),
+        {partition: range(one.log_start, one.end_offset) for partition, one in manifests.items()},
+    )

@@ -7,14 +7,13 @@ broker can then write without registering, so an unchanged `metadata_end` proves
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
 from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
-from ottla.cluster.data.segments import SealedSegment, download_segment, matches_files
+from ottla.cluster.data.segments import download_segment, matches_files
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
@@ -29,11 +28,8 @@ from ottla.cluster.tools.migration import Migrated
 from ottla.config.log_config import LogConfig
 from ottla.engine import Offload
 from ottla.model import TopicPartition
-from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.log.context import LogContext
-from ottla.storage.log.segment import format_offset
-from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
+from ottla.storage.remote import SealedSegment, cache_context, finish_exported_log, segment_stem
 
 
 async def export_cluster(services: Services, path: str, node_id: int, start_progress: StartProgress) -> Migrated:
@@ -107,7 +103,7 @@ class _Download:
 
     async def _download_segment(self, sealed: SealedSegment) -> None:
         directory = self._segments[sealed]
-        stem = f"{directory}/{format_offset(sealed.base_offset)}"
+        stem = segment_stem(directory, sealed.base_offset)
         if await asyncio.to_thread(matches_files, sealed, LocalFileSystem(), stem):
             self.reused_bytes += sealed.log_bytes
         else:
@@ -120,22 +116,6 @@ def _tail_bytes(manifest: Manifest) -> int:
 
 
 def _finish_log(offload: Offload, partition: TopicPartition, directory: str, manifest: Manifest) -> None:
-    """Index the tail, write the producer state and leader epochs, and make all files durable."""
-    filesystem = LocalFileSystem()
-    filesystem.make_directory(directory)
-    context = LogContext(
-        clock=SystemClock(),
-        filesystem=filesystem,
-        offload=offload,
-        open_files=OpenFiles(filesystem, 2),
-        schedule_flush=lambda _: None,
-        syncs_appends=False,
-    )
+    context = cache_context(SystemClock(), LocalFileSystem(), offload)
     log, _ = open_log(context, partition, directory, LogConfig(), manifest, has_sealed_files=False)
-    log.roll().create(log.config)  # a later recovery needs a producer snapshot at the active segment's base
-    log.epochs.store(durable=False)
-    log.close()
-    filesystem.write(f"{directory}/{PARTITION_METADATA}", format_partition_metadata(manifest.key[0]).encode())
-    for name in os.listdir(directory):
-        filesystem.sync_file(f"{directory}/{name}")
-    filesystem.sync_directory(directory)
+    finish_exported_log(log, manifest.key[0])

@@ -14,14 +14,7 @@ from uuid import uuid4
 
 from ottla.broker.metadata.quorum import NO_DIRECTORY
 from ottla.cluster.control.metadata_log import write_snapshot
-from ottla.cluster.data.segments import (
-    COLUMNS,
-    SealedSegment,
-    delete_segments,
-    insert_segment,
-    matches_files,
-    upload_segment,
-)
+from ottla.cluster.data.segments import COLUMNS, delete_segments, insert_segment, matches_files, upload_segment
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Connection
@@ -29,8 +22,9 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import ACTIVE, IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, Advance, StartProgress, named_partitions
-from ottla.cluster.tools.import_source import Source, SourceLog, SourceSegment
+from ottla.cluster.tools.import_source import Source
 from ottla.cluster.tools.migration import Migrated, relocated_snapshot
+from ottla.storage.remote import SealedSegment, SourceLog, SourceSegment
 
 
 async def import_cluster(

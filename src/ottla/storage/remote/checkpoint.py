@@ -9,12 +9,27 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from ottla.cluster.errors import CorruptData
+from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.log.leader_epochs import LeaderEpochs
+from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
 
 _SIZES: Final = struct.Struct(">II")
 _EPOCH: Final = struct.Struct(">iq")
+
+
+class CorruptLog(Exception):
+    """A stored checkpoint or batch is invalid."""
+
+
+def take_checkpoint(log: PartitionLog) -> bytes:
+    """Return the checkpoint at the log's end."""
+    return encode_checkpoint(log.epochs, log.producers)
+
+
+def check_checkpoint(data: bytes) -> None:
+    """Raise `CorruptLog` unless a log could be restored from this checkpoint."""
+    load_checkpoint(data, LeaderEpochs(read_only_filesystem(), ""), ProducerStates(0))
 
 
 def encode_checkpoint(epochs: LeaderEpochs, producers: ProducerStates) -> bytes:
@@ -25,7 +40,7 @@ def encode_checkpoint(epochs: LeaderEpochs, producers: ProducerStates) -> bytes:
 
 
 def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates) -> None:
-    """Fill empty `epochs` and `producers`. Raises `CorruptData`."""
+    """Fill empty `epochs` and `producers`. Raises `CorruptLog`."""
     try:
         epoch_bytes, snapshot_bytes = _SIZES.unpack_from(data)
         snapshot_at = _SIZES.size + epoch_bytes
@@ -34,11 +49,11 @@ def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates
             epochs.replay(epoch, start_offset)
         states = decode_snapshot(data[snapshot_at:sizes_at])
     except (struct.error, CorruptSnapshot) as error:
-        raise CorruptData(f"invalid checkpoint: {error}") from error
+        raise CorruptLog(f"invalid checkpoint: {error}") from error
     position = sizes_at + len(states)
     for state, size_bytes in zip(states, data[sizes_at:position], strict=False):
         state.packed_batches = data[position : position + size_bytes]
         position += size_bytes
     if position != len(data):
-        raise CorruptData(f"a checkpoint has {len(data)} bytes (expected {position})")
+        raise CorruptLog(f"a checkpoint has {len(data)} bytes (expected {position})")
     producers.load(states, now_ms=0)  # expiry is left to the periodic check, as on the previous leader

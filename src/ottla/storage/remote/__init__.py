@@ -1,0 +1,66 @@
+"""What storage offers to an engine that keeps its logs elsewhere and uses local files as a cache.
+
+The engine moves bytes; this package knows how they become a log:
+
+* `restore_log` opens downloaded files as a `PartitionLog`.
+* `SegmentCompaction` compacts downloaded segments.
+* `RemoteSegment` reads a segment that is not downloaded.
+* `SourceLog`, `finish_exported_log` and `finish_exported_directory` convert from and to a single broker's directory.
+
+`PartitionLog`, `Segment` and `LogContext` are exported as the types of handles. Only storage constructs them.
+"""
+
+from ottla.storage.cleanup.eligibility import Eligible, assess
+from ottla.storage.cleanup.retention import SegmentInfo, find_expired
+from ottla.storage.kraft.snapshots import ControlBodies
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import Segment
+from ottla.storage.log.timestamp_search import offset_for_timestamp
+from ottla.storage.manager import LogManager, describe_producer, marker_batch
+from ottla.storage.remote.checkpoint import CorruptLog, check_checkpoint, take_checkpoint
+from ottla.storage.remote.compaction import SegmentCompaction, adopt_cleaned
+from ottla.storage.remote.exporting import ExportedMetadata, finish_exported_directory, finish_exported_log
+from ottla.storage.remote.importing import SourceLog, SourceSegment, open_source_log
+from ottla.storage.remote.reading import RemoteSegment, find_aborted
+from ottla.storage.remote.restore import RolledSegment, StoredLog, TailSegment, cache_context, restore_log
+from ottla.storage.remote.sealed import SealedSegment, describe_segment, log_path, segment_stem
+from ottla.storage.state_store import LocalStateStore
+
+__all__ = [
+    "ControlBodies",
+    "CorruptLog",
+    "Eligible",
+    "ExportedMetadata",
+    "LocalStateStore",
+    "LogContext",
+    "LogManager",
+    "PartitionLog",
+    "RemoteSegment",
+    "RolledSegment",
+    "SealedSegment",
+    "Segment",
+    "SegmentCompaction",
+    "SegmentInfo",
+    "SourceLog",
+    "SourceSegment",
+    "StoredLog",
+    "TailSegment",
+    "adopt_cleaned",
+    "assess",
+    "cache_context",
+    "check_checkpoint",
+    "describe_producer",
+    "describe_segment",
+    "find_aborted",
+    "find_expired",
+    "finish_exported_directory",
+    "finish_exported_log",
+    "log_path",
+    "marker_batch",
+    "offset_for_timestamp",
+    "open_source_log",
+    "restore_log",
+    "segment_stem",
+    "take_checkpoint",
+]

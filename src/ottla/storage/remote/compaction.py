@@ -1,0 +1,102 @@
+"""A compaction pass over downloaded copies of sealed segments. It leaves the log itself unchanged."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from ottla.storage.cleanup.compaction import Compaction
+from ottla.storage.cleanup.eligibility import Eligible
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
+from ottla.storage.log.txn_index import encode_aborted
+from ottla.storage.remote.sealed import SealedSegment, open_downloaded
+
+
+class SegmentCompaction:
+    """`step` may run on a thread; everything else runs on the event loop. Call `close` when no step is running."""
+
+    def __init__(
+        self,
+        context: LogContext,
+        log: PartitionLog,
+        eligible: Eligible,
+        *,
+        directory: str,
+        inputs: Sequence[SealedSegment],
+        later: Sequence[SealedSegment],
+        memory_bytes: int,
+    ) -> None:
+        """Open the `inputs` in `directory`. `later` lists all sealed segments after them. Raises `OSError`."""
+        self.is_finished = False
+        self._inputs = inputs
+        self._copy = _open_copy(context, log, directory, inputs, later)
+        self._pass = Compaction(self._copy, context.filesystem, eligible.plan, memory_bytes, context.clock.wall_ms())
+        self._steps = self._pass.steps()
+
+    @property
+    def io_bytes(self) -> int:
+        return self._pass.bytes_read + self._pass.bytes_written
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """The first dirty offset and the delete horizon for `assess`, once the pass is finished."""
+        return self._pass.cleaned_up_to, self._pass.next_horizon_ms
+
+    def step(self) -> tuple[list[SealedSegment], Segment] | None:
+        """Do a bounded amount of work. Raises `OSError`, or `KafkaStorageError` for a corrupt batch.
+
+        Returns:
+            None, or the next inputs and the segment that replaces them, which the caller must `retire`.
+        """
+        try:
+            group = next(self._steps)
+        except StopIteration:
+            self.is_finished = True
+            return None
+        if group is None:
+            return None
+        return [sealed for sealed in self._inputs if sealed.base_offset in group.replaced], group.segment
+
+    def close(self) -> None:
+        self._pass.release()
+        self._copy.retire()
+
+
+def adopt_cleaned(
+    context: LogContext, log: PartitionLog, cleaned: Segment, sealed: SealedSegment, directory: str
+) -> Segment:
+    """Move the result of a step into a new directory, and open it for `log`. Raises `OSError`."""
+    os.mkdir(directory)
+    for path in cleaned.paths():
+        if os.path.exists(path + CLEANED_SUFFIX):
+            os.rename(path + CLEANED_SUFFIX, f"{directory}/{os.path.basename(path)}")
+    return open_downloaded(context, sealed, directory, log.config)
+
+
+def _open_copy(
+    context: LogContext,
+    log: PartitionLog,
+    directory: str,
+    inputs: Sequence[SealedSegment],
+    later: Sequence[SealedSegment],
+) -> PartitionLog:
+    """Return a log of the inputs. Its empty last segment lists the transactions aborted after them."""
+    end_offset, sealed_end = inputs[-1].end_offset, (later or inputs)[-1].end_offset
+    aborted = [sealed.aborted for sealed in later]
+    aborted += [encode_aborted(segment.txn_index) for segment in log.segments if segment.base_offset >= sealed_end]
+    last = Segment(context.filesystem, context.open_files, directory, end_offset, log.config)
+    context.filesystem.write(last.txn_index.path, b"".join(aborted))
+    last.txn_index.load()
+    return PartitionLog(
+        context,
+        log.partition,
+        directory,
+        log.config,
+        segments=[*(open_downloaded(context, sealed, directory, log.config) for sealed in inputs), last],
+        log_start_offset=inputs[0].base_offset,
+        log_end_offset=end_offset,
+        epochs=log.epochs,
+        producers=log.producers,
+    )

@@ -1,0 +1,77 @@
+"""Completes downloaded logs into a log directory, as a cleanly stopped broker leaves it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from ottla.engine import StateRecord
+from ottla.model import TopicId, TopicPartition
+from ottla.records.control import ControlType
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.kraft.log import METADATA_PARTITION
+from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, write_quorum_state
+from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.logdir.checkpoint_files import (
+    HIGH_WATERMARKS,
+    LOG_START_OFFSETS,
+    PARTITION_METADATA,
+    RECOVERY_POINTS,
+    format_partition_metadata,
+)
+from ottla.storage.logdir.directory import (
+    META_PROPERTIES,
+    NO_BROKER_EPOCH,
+    LogDirectory,
+    MetaProperties,
+    format_meta_properties,
+)
+
+
+class ExportedMetadata(NamedTuple):
+    """A metadata snapshot. The caller encodes its records and the bodies of its control records."""
+
+    end_offset: int
+    values: Iterable[bytes]
+    bodies: ControlBodies
+    voters: dict[ControlType, bytes]
+    timestamp_ms: int
+
+
+def finish_exported_log(log: PartitionLog, topic_id: TopicId) -> None:
+    """Close a restored log with its indexes, producer state and leader epochs, and sync it. Raises `OSError`."""
+    filesystem, directory = LocalFileSystem(), log.directory
+    filesystem.make_directory(directory)
+    log.roll().create(log.config)  # a later recovery needs a producer snapshot at the active segment's base
+    log.epochs.store(durable=False)
+    log.close()
+    filesystem.write(f"{directory}/{PARTITION_METADATA}", format_partition_metadata(topic_id).encode())
+    for name in os.listdir(directory):
+        filesystem.sync_file(f"{directory}/{name}")
+    filesystem.sync_directory(directory)
+
+
+def finish_exported_directory(
+    path: str, identity: MetaProperties, metadata: ExportedMetadata, offsets: Mapping[TopicPartition, range]
+) -> None:
+    """Write all but the partitions' files. Raises `OSError`."""
+    filesystem = LocalFileSystem()
+    directory = LogDirectory(filesystem, path)
+    _write_metadata(directory.partition_path(METADATA_PARTITION), metadata)
+    directory.write_checkpoint(LOG_START_OFFSETS, {partition: one.start for partition, one in offsets.items()})
+    for name in (RECOVERY_POINTS, HIGH_WATERMARKS):
+        directory.write_checkpoint(name, {partition: one.stop for partition, one in offsets.items()})
+    filesystem.replace(f"{path}/{META_PROPERTIES}", format_meta_properties(identity).encode())
+    directory.write_clean_shutdown(NO_BROKER_EPOCH)
+
+
+def _write_metadata(path: str, metadata: ExportedMetadata) -> None:
+    filesystem, snapshot = LocalFileSystem(), SnapshotId(metadata.end_offset, 1)
+    filesystem.make_directory(path)
+    snapshots = MetadataSnapshots(filesystem, path, metadata.bodies)
+    snapshots.voters = metadata.voters
+    records = (StateRecord(None, value) for value in metadata.values)
+    snapshots.write(snapshot, records, contained_ms=metadata.timestamp_ms, now_ms=metadata.timestamp_ms)
+    write_quorum_state(filesystem, f"{path}/{FILE_NAME}", QuorumState(leader_epoch=snapshot.epoch))
