@@ -113,7 +113,12 @@ def _definition(definition: griffe.Object) -> Iterator[str]:
     if constructor is not None:
         yield from _docstring(constructor)
     public = [member for name, member in members.items() if not name.startswith("_")]
-    yield "\n".join(_attribute(member) for member in public if member.is_attribute and _is_declared(member))
+    attributes = [member for member in public if member.is_attribute and _is_declared(member)]
+    derived = [member.name for member in attributes if str(member.value).startswith("blocking(")]
+    yield "\n".join(_attribute(member) for member in attributes if member.name not in derived)
+    if derived:
+        links = (f"[`{name}`](#{definition.name.lower()}{name})" for name in derived)
+        yield f"Blocking forms of the asyncio methods, with the same arguments and results: {', '.join(links)}."
     for method in public:
         if method.is_function:
             yield f"#### {definition.name}.{method.name}"

@@ -69,7 +69,7 @@ class ShareConsumerConformance:
     def test_a_long_job_keeps_its_lock(self, address):
         jobs = Jobs(address, "long", range(2), {"share.record.lock.duration.ms": "2000"})
         with jobs.consumer() as consumer:
-            renewed, neglected = take(consumer, 2)
+            neglected, renewed = take(consumer, 1) + take(consumer, 1)
             with consumer.processing(renewed), jobs.consumer() as other:
                 assert [one.offset for one in other.next_batch(WAIT_MS)] == [neglected.offset]
                 with pytest.raises(LockLost):

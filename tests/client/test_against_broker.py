@@ -114,11 +114,11 @@ def test_a_full_buffer_makes_senders_wait_and_nothing_is_lost() -> None:
     with_broker(work)
 
 
-def test_waiting_for_room_ends_with_an_error() -> None:
+def test_waiting_for_room_ends_with_an_error(monkeypatch) -> None:
+    monkeypatch.setattr("ottla.client.producer.sender.Sender.wake", lambda _: None)
+
     async def work(address: str) -> None:
-        settings = ProducerSettings(
-            buffer_memory=1000, batch_size=1000, max_block_ms=20, linger_ms=60_000, max_in_flight=0
-        )
+        settings = ProducerSettings(buffer_memory=1000, batch_size=1000, max_block_ms=20, linger_ms=60_000)
         producer = Producer(address, settings=settings)
         await producer.start()
         await producer.partitions_of("t")

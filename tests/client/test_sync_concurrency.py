@@ -102,7 +102,7 @@ def test_serializers_may_use_clients_and_a_failure_loses_nothing(address, topic)
         sync.Producer(address, value_serializer=convert) as producer,
         sync.Consumer(address, auto_offset_reset="earliest", value_deserializer=convert) as consumer,
     ):
-        producer.send_many(topic, "abc")
+        producer.send_many(topic, ["a", "b", "c"])
         consumer.assign_topics(topic)
         assert take(consumer, 1) == [b"a"]
         for error in failures[::-1]:

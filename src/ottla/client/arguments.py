@@ -1,35 +1,55 @@
-"""Arguments that name several topics, groups or partitions."""
+"""Arguments that have several accepted forms."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from typing import TypeAlias, cast
+import math
+from collections.abc import Collection, Iterable, Mapping
+from typing import TypeAlias
 
+from ottla.client.serializers import as_bytes
+from ottla.client.validation import (
+    conform,
+    wrong_type,
+)
+from ottla.config.values import INT32_MAX
 from ottla.model import TopicPartition
+from ottla.records.record import Headers
 
 Topics: TypeAlias = str | Collection[str]
 Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]
+HeadersLike: TypeAlias = Iterable[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | None]
 
 
 def flatten_topics(arguments: Iterable[Topics]) -> list[str]:
     """Accept both `subscribe("a", "b")` and, as in other clients, `subscribe(["a", "b"])`."""
-    names = [name for argument in arguments for name in ([argument] if isinstance(argument, str) else argument)]
-    if not all(isinstance(name, str) for name in names):
-        raise TypeError(f"topic names must be strings, not {names!r}")
-    return names
+    return [name for argument in arguments for name in ([argument] if isinstance(argument, str) else argument)]
 
 
 def flatten_partitions(arguments: Iterable[Partitions]) -> list[TopicPartition]:
-    """Accept partitions and collections of them. A plain `(topic, number)` pair counts as a partition."""
-    partitions: list[object] = []
-    for argument in arguments:
-        reject_string("partitions", argument)
-        is_single = isinstance(argument, tuple) and any(isinstance(field, str) for field in argument)
-        partitions.extend([argument] if is_single else argument)
-    return cast("list[TopicPartition]", partitions)
+    """Accept partitions and collections of them."""
+    return [one for given in arguments for one in ([given] if isinstance(given, TopicPartition) else given)]
 
 
-def reject_string(parameter: str, value: object) -> None:
-    """Raise `TypeError` for a string in place of a collection, where each character would count as an item."""
-    if isinstance(value, str):
-        raise TypeError(f"{parameter} is the string {value!r}; expected a list of {parameter.replace('_', ' ')}")
+def as_headers(headers: HeadersLike) -> Headers:
+    """Accept a dict or pairs, with bytes or text as values. Raises `TypeError`."""
+    pairs = []
+    for pair in headers.items() if hasattr(headers, "items") else headers:
+        if not isinstance(pair, (tuple, list)) or len(pair) != 2:
+            raise wrong_type("an item of headers", pair, "a pair of name and value")
+        name, value = pair
+        if not isinstance(name, str):
+            raise wrong_type("a name in headers", name, "a string")
+        try:
+            pairs.append((name, value if value is None or type(value) is bytes else as_bytes(value)))
+        except TypeError:
+            raise wrong_type(f"headers[{name}]", value, "bytes, a string or None") from None
+    return tuple(pairs)
+
+
+def poll_timeout_ms(timeout_ms: float | None) -> int | None:
+    """Return a poll's timeout, or None for no limit. A negative one is a deadline that has passed."""
+    if timeout_ms is None:
+        return None
+    if type(timeout_ms) is not int:
+        conform("timeout_ms", timeout_ms, float)
+    return None if timeout_ms > INT32_MAX else math.ceil(timeout_ms) if timeout_ms > 0 else 0

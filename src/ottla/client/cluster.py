@@ -19,6 +19,10 @@ from ottla.client.connection import Connection, ConnectionSettings, Dialer, form
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
+from ottla.client.validation import (
+    NON_NEGATIVE,
+    check_settings,
+)
 from ottla.config.values import ConfigError
 from ottla.errors import (
     IllegalSaslState,
@@ -61,7 +65,7 @@ class ClusterSettings:
         metadata_max_age_ms: The interval of periodic metadata refreshes.
         metadata_recovery_rebootstrap_trigger_ms: Bootstrap again after this long without a Metadata response.
         api_timeout_ms: How long a call retries (Kafka's default.api.timeout.ms).
-        allow_auto_create_topics: Whether looking up a missing topic may create it.
+        allow_auto_create_topics: Whether looking up a missing topic may create it. By default only a producer does.
         failover_timeout_ms: Replaces a shorter `api_timeout_ms` in a cluster of several brokers, where another broker
             may take over. Not a Kafka setting.
     """
@@ -74,15 +78,33 @@ class ClusterSettings:
     metadata_max_age_ms: int = 300_000
     metadata_recovery_rebootstrap_trigger_ms: int = 300_000
     api_timeout_ms: int = 60_000
-    allow_auto_create_topics: bool = True
+    allow_auto_create_topics: bool | None = None
     failover_timeout_ms: int = 0
+
+    def __post_init__(self) -> None:
+        check_settings(
+            self,
+            retry_backoff_ms=NON_NEGATIVE,
+            retry_backoff_max_ms=NON_NEGATIVE,
+            reconnect_backoff_ms=NON_NEGATIVE,
+            reconnect_backoff_max_ms=NON_NEGATIVE,
+            metadata_max_age_ms=NON_NEGATIVE,
+            metadata_recovery_rebootstrap_trigger_ms=NON_NEGATIVE,
+            api_timeout_ms=NON_NEGATIVE,
+            failover_timeout_ms=NON_NEGATIVE,
+        )
 
 
 class Cluster:
     """Routes the requests of one producer, consumer or admin client to brokers."""
 
-    def __init__(self, bootstrap: str | Iterable[str], settings: ClusterSettings | None = None) -> None:
+    def __init__(
+        self, bootstrap: str | Iterable[str], settings: ClusterSettings | None = None, *, creates_topics: bool = False
+    ) -> None:
+        """`creates_topics` is the default of `allow_auto_create_topics` for this kind of client."""
         self.settings = settings or ClusterSettings()
+        allowed = self.settings.allow_auto_create_topics
+        self._creates_topics = creates_topics if allowed is None else allowed
         self.cluster_id: str | None = None
         self.controller_id = -1
         self.brokers: dict[int, BrokerAddress] = {}
@@ -359,7 +381,7 @@ class Cluster:
         """Include these topics in future refreshes."""
         self._wanted.update(topics)
 
-    async def topic(self, name: str, patience_ms: int | None = None) -> TopicInfo:
+    async def topic(self, name: str, patience_ms: float | None = None) -> TopicInfo:
         """Return a topic's metadata, fetching it if necessary.
 
         Raises the topic's error after `patience_ms` (default: `api_timeout_ms`), or at once if it is not retriable.
@@ -417,7 +439,7 @@ class Cluster:
     async def _look_up(self) -> None:
         names, self._next_lookup = self._next_lookup, []
         try:
-            self.update(await self.ask_metadata(names, allow_auto_create=self.settings.allow_auto_create_topics))
+            self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
         finally:
             for name in names:
                 self._lookups.pop(name, None)
@@ -452,7 +474,7 @@ class Cluster:
         self.check_open()
         self._schedule_refresh()  # before the request, so that a failure does not end periodic refreshes
         names = sorted(self._wanted)
-        self.update(await self.ask_metadata(names, allow_auto_create=self.settings.allow_auto_create_topics))
+        self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
         self._refreshing_since = None
 
     def _schedule_refresh(self) -> None:

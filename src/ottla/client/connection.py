@@ -14,13 +14,18 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from ssl import SSLContext, SSLError
+from ssl import SSLContext, SSLError, create_default_context
 from typing import Any, Final, TypeVar, cast
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
 from ottla.client.trace import trace_request
+from ottla.client.validation import (
+    POSITIVE,
+    POSITIVE_INT32,
+    check_settings,
+)
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
@@ -60,12 +65,18 @@ class ConnectionSettings:
         resolve: Maps a broker's host and port to those to connect to, as for a tunnel. TLS verifies the original host.
     """
 
-    client_id: str = "ottla"
+    client_id: str | None = "ottla"
     request_timeout_ms: int = 30_000
     connect_timeout_ms: int = 10_000
     ssl: SSLContext | None = None
     authenticate: Callable[[Connection], Awaitable[None]] | None = None
     resolve: Callable[[str, int], Awaitable[tuple[str, int]]] | None = None
+
+    def __post_init__(self) -> None:
+        ssl: object = self.ssl
+        if isinstance(ssl, bool):  # as in asyncio
+            object.__setattr__(self, "ssl", create_default_context() if ssl else None)
+        check_settings(self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE)
 
 
 class Connection(asyncio.BufferedProtocol):

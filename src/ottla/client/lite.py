@@ -11,9 +11,13 @@ import socket
 import struct
 from collections.abc import Sequence
 
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import NetworkException, error_for_code
 
 
+@checked_arguments
 class LiteClient:
     """A client for one lite listener.
 
@@ -25,7 +29,7 @@ class LiteClient:
         timeout_seconds: How long a call waits without receiving data.
     """
 
-    def __init__(self, host: str, port: int, *, timeout_seconds: float = 10.0) -> None:
+    def __init__(self, host: str, port: int, *, timeout_seconds: float | None = 10.0) -> None:
         self._address = (host, port)
         self._timeout_seconds = timeout_seconds
 
@@ -41,7 +45,7 @@ class LiteClient:
             The offset of the first record.
         """
         records = b"".join(struct.pack(">I", len(value)) + value for value in values)
-        response = self._request(1, topic, struct.pack(">II", partition, len(values)) + records, 12)
+        response = self._request(1, topic, _pack(">II", partition, len(values)) + records, 12)
         return _number(response[4:12])
 
     def fetch(self, topic: str, partition: int, start_offset: int) -> list[bytes]:
@@ -55,7 +59,7 @@ class LiteClient:
         Returns:
             As many values as fit in one response.
         """
-        return _values(self._request(2, topic, struct.pack(">IQ", partition, start_offset), 4))
+        return _values(self._request(2, topic, _pack(">IQ", partition, start_offset), 4))
 
     def fetch_wait(
         self,
@@ -80,7 +84,7 @@ class LiteClient:
         Returns:
             The values, possibly none.
         """
-        body = struct.pack(">IQIII", partition, start_offset, max_wait_ms, min_records, max_bytes)
+        body = _pack(">IQIII", partition, start_offset, max_wait_ms, min_records, max_bytes)
         return _values(self._request(4, topic, body, 4))
 
     def create_topic(self, topic: str, partitions: int) -> int:
@@ -93,7 +97,7 @@ class LiteClient:
         Returns:
             The topic's actual partition count.
         """
-        return _number(self._request(3, topic, struct.pack(">I", partitions), 4))
+        return _number(self._request(3, topic, _pack(">I", partitions), 4))
 
     def offsets(self, topic: str, partition: int) -> tuple[int, int]:
         """Look up a partition's offset range.
@@ -105,14 +109,14 @@ class LiteClient:
         Returns:
             The log start offset and the log end offset.
         """
-        response = self._request(5, topic, struct.pack(">I", partition), 16)
+        response = self._request(5, topic, _pack(">I", partition), 16)
         return _number(response[:8]), _number(response[8:])
 
     def _request(self, kind: int, topic: str, body: bytes, min_bytes: int) -> bytes:
         """Send a request and return the complete response, or raise its error."""
         name = topic.encode()
         with socket.create_connection(self._address, self._timeout_seconds) as connection:
-            connection.sendall(struct.pack(">HH", kind, len(name)) + name + body)
+            connection.sendall(_pack(">HH", kind, len(name)) + name + body)
             connection.shutdown(socket.SHUT_WR)
             with connection.makefile("rb") as stream:
                 response = stream.read()
@@ -121,6 +125,13 @@ class LiteClient:
             raise error_for_code(-1 if code == 0xFFFF else code, response[10:].decode()) or NetworkException()
         _check_length(response, min_bytes)
         return response
+
+
+def _pack(layout: str, *numbers: int) -> bytes:
+    try:
+        return struct.pack(layout, *numbers)
+    except struct.error:
+        raise ValueError(f"one of {numbers} is negative or too large for the lite protocol") from None
 
 
 def _values(response: bytes) -> list[bytes]:

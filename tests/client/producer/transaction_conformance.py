@@ -135,7 +135,7 @@ class TransactionConformance:
 
     def test_offsets_follow_the_transaction(self, address, name, producer):
         with producer.transaction():
-            producer.send_many(name, "ab")
+            producer.send_many(name, ["a", "b"])
         partition = TopicPartition(name, 0)
         group = GroupSettings(group_id=name, enable_auto_commit=False)
         with sync.Consumer(address, group=group, auto_offset_reset="earliest") as consumer:

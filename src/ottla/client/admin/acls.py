@@ -9,6 +9,9 @@ from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
@@ -26,6 +29,7 @@ ITEMS_PER_REQUEST: Final = 1000
 FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
 
 
+@checked_arguments
 class Acls:
     """ACL operations, available as `Admin.acls`. A cluster without an authorizer reports `SecurityDisabled`."""
 

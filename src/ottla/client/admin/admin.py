@@ -23,13 +23,16 @@ from ottla.client.admin.configs import (
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.metadata import BrokerAddress, TopicInfo, topic_info
+from ottla.client.validation import (
+    check_fields,
+    checked_arguments,
+)
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -86,6 +89,9 @@ class NewTopic:
     configs: Mapping[str, str] | None = None
     assignments: Mapping[int, Sequence[int]] | None = None
 
+    def __post_init__(self) -> None:
+        check_fields(self)
+
 
 class CreatedTopic(NamedTuple):
     """A created topic. Old brokers report counts of -1 and a zero id."""
@@ -104,6 +110,7 @@ class ClusterDescription(NamedTuple):
     brokers: Sequence[BrokerAddress]
 
 
+@checked_arguments
 class Admin:
     """Administers any Kafka-compatible cluster. Tasks on one event loop may share it.
 
@@ -120,7 +127,7 @@ class Admin:
     """
 
     def __init__(self, bootstrap: str | Iterable[str], *, cluster: ClusterSettings | None = None) -> None:
-        self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
+        self._cluster = Cluster(bootstrap, cluster)
 
     @property
     def cluster(self) -> Cluster:
@@ -284,7 +291,6 @@ class Admin:
         Returns:
             Each topic's error, or None.
         """
-        reject_string("names", names)
         request = DeleteTopicsRequest(
             topics=[DeleteTopicState(name=name) for name in names],
             topic_names=list(names),
@@ -364,7 +370,6 @@ class Admin:
         Returns:
             Each topic's metadata or error.
         """
-        reject_string("names", names)
         response = await self._cluster.ask_metadata(names)
         self._cluster.update(response)
         return {
@@ -441,7 +446,6 @@ class Admin:
         Returns:
             Each resource's settings by name, or its error.
         """
-        reject_string("names", names)
         results: dict[ConfigResource, dict[str, ConfigEntry] | KafkaError] = {}
         for node_id, group in _by_broker(resources).items():
             request = DescribeConfigsRequest(

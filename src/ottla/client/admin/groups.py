@@ -10,12 +10,14 @@ from typing import Final, NamedTuple
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,
@@ -110,6 +112,7 @@ class PartitionLag(NamedTuple):
     metadata: str = ""
 
 
+@checked_arguments
 class Groups:
     """Group operations, available as `Admin.groups`."""
 
@@ -131,8 +134,6 @@ class Groups:
         Raises:
             UnsupportedVersion: A broker does not support a given filter.
         """
-        reject_string("states", states)
-        reject_string("types", types)
         request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
         responses = await call_all_brokers(self._cluster, ApiKey.LIST_GROUPS, request, ListGroupsResponse)
         found: dict[str, GroupListing] = {}
@@ -150,7 +151,6 @@ class Groups:
         Returns:
             Each group's description or error, such as `GroupIdNotFound`.
         """
-        reject_string("group_ids", group_ids)
         return {group_id: await self._describe(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _describe(self, group_id: str) -> GroupDescription | KafkaError:
@@ -214,7 +214,6 @@ class Groups:
         Returns:
             Each group's error, or None.
         """
-        reject_string("group_ids", group_ids)
         return {group_id: await self._delete(group_id) for group_id in dict.fromkeys(group_ids)}
 
     async def _delete(self, group_id: str) -> KafkaError | None:
@@ -284,7 +283,7 @@ class Groups:
             CoordinatorLink(self._cluster, group_id), partitions, require_stable=require_stable
         )
 
-    async def commit(self, group_id: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> CommitResults:
+    async def commit(self, group_id: str, offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> CommitResults:
         """Set the offsets of an empty group.
 
         Args:
@@ -294,7 +293,7 @@ class Groups:
         Returns:
             Each partition's error, or None.
         """
-        return await commit_offsets(CoordinatorLink(self._cluster, group_id), offsets)
+        return await commit_offsets(CoordinatorLink(self._cluster, group_id), with_metadata(offsets))
 
     async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
         """Delete committed offsets of topics to which no member subscribes.

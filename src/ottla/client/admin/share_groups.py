@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.metadata import by_topic
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -25,6 +27,7 @@ class ShareOffset(NamedTuple):
     lag: int | None
 
 
+@checked_arguments
 class ShareGroups:
     """Share group operations, available as `Admin.share_groups`."""
 
@@ -105,7 +108,6 @@ class ShareGroups:
         Raises:
             KafkaError: The group has members (`NonEmptyGroup`) or does not exist (`GroupIdNotFound`).
         """
-        reject_string("topics", topics)
         rows = [delete.DeleteShareGroupOffsetsRequestTopic(topic_name=name) for name in dict.fromkeys(topics)]
         request = delete.DeleteShareGroupOffsetsRequest(group_id=group_id, topics=rows)
         link = CoordinatorLink(self._cluster, group_id)

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ottla.client.admin.controller import ask_controller
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_delegation_token import (
     CreatableRenewers,
@@ -45,6 +47,7 @@ class DelegationToken:
     max_timestamp_ms: int
 
 
+@checked_arguments
 class Tokens:
     """`admin.tokens`. Raises `DelegationTokenRequestNotAllowed` if the client is anonymous or uses a token itself."""
 
@@ -65,7 +68,6 @@ class Tokens:
             DelegationTokenAuthDisabled: The broker has no `delegation.token.secret.key`.
             DelegationTokenAuthorizationFailed: The caller may not create tokens for `owner`.
         """
-        reject_string("renewers", renewers)
         request = CreateDelegationTokenRequest(
             renewers=[CreatableRenewers(principal_type="User", principal_name=name) for name in renewers],
             max_lifetime_ms=max_lifetime_ms,

@@ -7,12 +7,14 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers, named_error, only
 from ottla.client.admin.replicas import Replicas
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.leaders import call_leaders
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -51,6 +53,7 @@ class TransactionDescription(NamedTuple):
     partitions: Sequence[TopicPartition]
 
 
+@checked_arguments
 class Transactions:
     """Transaction operations, available as `Admin.transactions`."""
 
@@ -80,7 +83,6 @@ class Transactions:
             InvalidRequest: A state name is unknown.
             UnsupportedVersion: A broker does not support a given filter.
         """
-        reject_string("states", states)
         request = ListTransactionsRequest(
             state_filters=list(states),
             producer_id_filters=list(producer_ids),

@@ -8,9 +8,11 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import ask_controller, named_error
-from ottla.client.arguments import reject_string
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
+from ottla.client.validation import (
+    checked_arguments,
+)
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.alter_client_quotas import (
@@ -81,6 +83,7 @@ class ScramCredential(NamedTuple):
     iterations: int
 
 
+@checked_arguments
 class Users:
     """Quota and credential operations, available as `Admin.users`."""
 
@@ -157,7 +160,6 @@ class Users:
         Returns:
             Each user's credentials or error.
         """
-        reject_string("users", users)
         names = None if users is None else [UserName(name=name) for name in users]
         response = await self._cluster.call(
             ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,

@@ -17,7 +17,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from ottla.client.arguments import Partitions, Topics, flatten_partitions, flatten_topics
+from ottla.client.arguments import Partitions, Topics, flatten_partitions, flatten_topics, poll_timeout_ms
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
@@ -29,6 +29,11 @@ from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer
+from ottla.client.validation import (
+    checked_arguments,
+    conform,
+    hot_path,
+)
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
@@ -41,6 +46,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+@checked_arguments
 class Consumer:
     """Reads assigned partitions, or subscribed topics as a member of a group.
 
@@ -78,7 +84,7 @@ class Consumer:
     ) -> None:
         fetching = _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level)
         self._settings = fetching
-        self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
+        self._cluster = Cluster(bootstrap, cluster)
         self._subscription = Subscription()
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
         self._buffer = FetchBuffer()
@@ -379,6 +385,7 @@ class Consumer:
             state.seek_to_time(timestamp_ms)
         self._fetcher.kick_soon()
 
+    @hot_path
     async def position(self, partition: TopicPartition) -> int:
         """Get a partition's position, waiting for a pending offset lookup.
 
@@ -402,6 +409,7 @@ class Consumer:
             await self._buffer.wait_until(None)
         return state.position
 
+    @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:
         """Get a partition's position without waiting.
 
@@ -507,6 +515,7 @@ class Consumer:
         """The paused partitions."""
         return [partition for partition, state in self._subscription.states.items() if state.is_paused]
 
+    @hot_path
     def high_watermark(self, partition: TopicPartition) -> int | None:
         """Get the high watermark from the latest Fetch response.
 
@@ -522,6 +531,7 @@ class Consumer:
         high_watermark = self._subscription.state(partition).high_watermark
         return high_watermark if high_watermark >= 0 else None
 
+    @hot_path
     def lag(self, partition: TopicPartition) -> int | None:
         """Get the distance from the position to the high watermark.
 
@@ -538,6 +548,7 @@ class Consumer:
 
     # ---- records
 
+    @hot_path
     async def next_batch(self, timeout_ms: int | None = None) -> ConsumerBatch | None:
         """Read the next batch of any assigned partition. This is much cheaper than reading single records.
 
@@ -555,6 +566,7 @@ class Consumer:
         """
         return await self._poll(self._collector.take_batch, timeout_ms)
 
+    @hot_path
     async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
         """Read the next record of any assigned partition.
 
@@ -570,6 +582,8 @@ class Consumer:
             Exception: A deserializer's exception, with the raw record as its `consumer_record` attribute. The position
                 stays at that record until the next poll, which continues after it. Seek to it to retry.
         """
+        if deserialize is not True:
+            deserialize = conform("deserialize", deserialize, bool)
         self._cluster.check_loop()
         self._collector.last_returned = None
         if not self._is_closed and (self._group is None or self._group.try_poll()):
@@ -604,6 +618,7 @@ class Consumer:
     ) -> T | None:
         """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
         self._cluster.check_loop()
+        timeout_ms = poll_timeout_ms(timeout_ms)
         self._collector.last_returned = None
         deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
         has_time = True

@@ -20,6 +20,11 @@ from ottla.client.consumer.fetch_session import FetchPosition, FetchSession, Ses
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.metadata import BrokerAddress
+from ottla.client.validation import (
+    NON_NEGATIVE_INT32,
+    POSITIVE,
+    check_settings,
+)
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FetchSessionIdNotFound,
@@ -65,6 +70,16 @@ class FetchSettings:
     auto_offset_reset: str = "latest"
     check_crcs: bool = True
     client_rack: str = ""
+
+    def __post_init__(self) -> None:
+        check_settings(
+            self,
+            fetch_min_bytes=NON_NEGATIVE_INT32,
+            fetch_max_wait_ms=NON_NEGATIVE_INT32,
+            fetch_max_bytes=NON_NEGATIVE_INT32,
+            max_partition_fetch_bytes=NON_NEGATIVE_INT32,
+            max_buffered_bytes=POSITIVE,
+        )
 
 
 class Fetcher:

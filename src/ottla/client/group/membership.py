@@ -14,6 +14,11 @@ from typing import Final, Protocol
 
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.offsets import MemberIdentity
+from ottla.client.validation import (
+    NON_NEGATIVE,
+    POSITIVE_INT32,
+    check_settings,
+)
 from ottla.model import TopicPartition
 
 CLASSIC: Final = "classic"
@@ -53,6 +58,13 @@ class GroupSettings:
     auto_commit_interval_ms: int = 5_000
 
     def __post_init__(self) -> None:
+        check_settings(
+            self,
+            session_timeout_ms=POSITIVE_INT32,
+            max_poll_interval_ms=POSITIVE_INT32,
+            heartbeat_interval_ms=NON_NEGATIVE,
+            auto_commit_interval_ms=NON_NEGATIVE,
+        )
         if self.group_protocol not in (CLASSIC, CONSUMER):
             raise ValueError(f"group_protocol {self.group_protocol!r} is neither {CLASSIC} nor {CONSUMER}")
         unknown = [name for name in self.assignors if name not in ASSIGNORS]

@@ -12,7 +12,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import KafkaError, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition, error_for_code
-from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -71,11 +71,14 @@ class GroupMetadata(NamedTuple):
 
 
 def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> dict[TopicPartition, OffsetAndMetadata]:
-    """Wrap plain offsets in `OffsetAndMetadata`."""
-    return {
-        partition: offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
-        for partition, offset in offsets.items()
+    """Wrap plain offsets in `OffsetAndMetadata`. Raises `ValueError` for one that would read as no commit."""
+    wrapped = {
+        key: one if isinstance(one, OffsetAndMetadata) else OffsetAndMetadata(one) for key, one in offsets.items()
     }
+    for partition, one in wrapped.items():
+        if one.offset < NO_OFFSET:
+            raise ValueError(f"the offset of {partition} is {one.offset}; expected at least 0, or -1 for none")
+    return wrapped
 
 
 async def commit_offsets(

@@ -13,6 +13,9 @@ from contextlib import suppress
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
+from ottla.client.validation import (
+    check_callback,
+)
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import ATTRIBUTES_AT, CRC_AT, HEADER_BYTES, PRODUCER_ID_AT, RecordBatch
@@ -116,6 +119,7 @@ class Delivery:
         Args:
             callback: Called on the event loop with this delivery. Its exceptions go to the loop's exception handler.
         """
+        check_callback("callback", callback)
         batch = self._find()[0]
 
         def batch_is_done(_: asyncio.Future[int]) -> None:

@@ -14,14 +14,16 @@ import asyncio
 import operator
 import random
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from ottla.client.arguments import HeadersLike, as_headers
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import BufferFull, ClientClosed
+from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.metadata import TopicInfo
 from ottla.client.partitioner import Partitioner, StickyChoice, partition_for_key
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
@@ -29,14 +31,22 @@ from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch,
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.serializers import Serializer, as_bytes, checked
+from ottla.client.validation import (
+    NON_NEGATIVE,
+    POSITIVE,
+    POSITIVE_INT32,
+    check_settings,
+    checked_arguments,
+    conform,
+    hot_path,
+)
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RetriableError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.records.compression import Codec
+from ottla.records.compression import Codec, deflate
 from ottla.records.record import Headers
 
 if TYPE_CHECKING:
-    from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
     from ottla.client.producer.transactions import TransactionManager
 
 MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
@@ -83,6 +93,19 @@ class ProducerSettings:
     transactional_id: str | None = None
     transaction_timeout_ms: int = 60_000
 
+    def __post_init__(self) -> None:
+        check_settings(
+            self,
+            batch_size=NON_NEGATIVE,
+            linger_ms=NON_NEGATIVE,
+            buffer_memory=NON_NEGATIVE,
+            max_block_ms=NON_NEGATIVE,
+            max_request_size=POSITIVE,
+            max_in_flight=POSITIVE,
+            delivery_timeout_ms=POSITIVE,
+            transaction_timeout_ms=POSITIVE_INT32,
+        )
+
 
 class TopicQueues:
     """The partition queues of one topic."""
@@ -108,6 +131,7 @@ class TopicQueues:
         return self.sticky.draw(partitions, [self.queues[partition].length for partition in partitions])
 
 
+@checked_arguments
 class Producer:
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
 
@@ -140,7 +164,7 @@ class Producer:
         self._value_serializer = checked(value_serializer)
         self._partitioner = partitioner
         self._clock = clock or SystemClock()
-        self._cluster = Cluster(bootstrap, cluster)
+        self._cluster = Cluster(bootstrap, cluster, creates_topics=True)
         acks = _acks(settings.acks)
         self._accumulator = Accumulator(
             AccumulatorSettings(
@@ -149,7 +173,7 @@ class Producer:
                 buffer_memory=settings.buffer_memory,
                 max_request_size=settings.max_request_size,
                 delivery_timeout_ms=settings.delivery_timeout_ms,
-                codec=_codec(settings.compression_type),
+                codec=_codec(settings.compression_type, settings.compression_level),
                 level=settings.compression_level,
             ),
             on_due=self._wake_sender,
@@ -245,6 +269,7 @@ class Producer:
 
     # ---- records
 
+    @hot_path
     async def send(
         self,
         topic: str,
@@ -252,17 +277,19 @@ class Producer:
         *,
         key: Any = None,
         partition: int | None = None,
-        headers: Headers | Sequence[tuple[str, bytes | None]] = (),
+        headers: HeadersLike = (),
         timestamp_ms: int | None = None,
     ) -> Delivery:
         """Add a record to its batch, waiting up to `max_block_ms` for metadata and for buffer space.
+
+        In a transaction, a `KafkaError` or the cancellation of this call prevents the commit.
 
         Args:
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, which selects the partition by default.
             partition: An explicit partition number.
-            headers: Pairs of name and bytes.
+            headers: A dict, or pairs of name and value. Values are bytes, text or None.
             timestamp_ms: The record's timestamp; by default the current time.
 
         Returns:
@@ -278,40 +305,49 @@ class Producer:
             KafkaError: The producer is closed, or it or its transaction has failed.
         """
         self._cluster.check_loop()
-        transaction = 0 if self._transactions is None else self._transactions.number
-        if self._sender.is_woken:
-            await asyncio.sleep(0)  # let the sender run even if the application never yields
-        queues = self._topics.get(topic)
-        if queues is None or queues.info is not self._cluster.topics.get(topic):
-            queues = await self._queues_of(topic)
-        if value is not None and (type(value) is not bytes or self._value_serializer is not as_bytes):
-            value = self._value_serializer(value)
-        if key is not None and (type(key) is not bytes or self._key_serializer is not as_bytes):
-            key = self._key_serializer(key)
-        is_sticky = partition is None and key is None and self._partitioner is None
-        if partition is None:
-            partition = queues.sticky.partition
-            if not is_sticky or partition < 0:
-                partition = self._partition_for(queues, key, value)
-        if not 0 <= partition < len(queues.queues):
-            raise UnknownTopicOrPartition(
-                f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
-            )
-        if timestamp_ms is None:
-            timestamp_ms = self._clock.wall_ms()
-        elif not 0 <= operator.index(timestamp_ms) <= LAST_TIMESTAMP_MS:
-            raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
-        headers = _checked_headers(headers) if headers else ()
-        if self._transactions is not None:
-            self._transactions.check_writable(transaction)
-        queue = queues.queues[partition]
-        delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
-        if delivery is None:
-            delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
+        transactions = self._transactions
+        transaction = 0 if transactions is None else transactions.start_send()
+        try:
+            if self._sender.is_woken:
+                await asyncio.sleep(0)  # let the sender run even if the application never yields
+            queues = self._topics.get(topic)
+            if queues is None or queues.info is not self._cluster.topics.get(topic):
+                queues = await self._queues_of(topic)
+            if value is not None and (type(value) is not bytes or self._value_serializer is not as_bytes):
+                value = self._value_serializer(value)
+            if key is not None and (type(key) is not bytes or self._key_serializer is not as_bytes):
+                key = self._key_serializer(key)
+            is_sticky = partition is None and key is None and self._partitioner is None
+            if partition is None:
+                partition = queues.sticky.partition
+                if not is_sticky or partition < 0:
+                    partition = self._partition_for(queues, key, value)
+            if not 0 <= partition < len(queues.queues):
+                raise UnknownTopicOrPartition(
+                    f"topic {topic!r} has {len(queues.queues)} partitions; partition {partition} does not exist"
+                )
+            if timestamp_ms is None:
+                timestamp_ms = self._clock.wall_ms()
+            elif not 0 <= (timestamp_ms := operator.index(timestamp_ms)) <= LAST_TIMESTAMP_MS:
+                raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
+            headers = as_headers(headers) if headers else ()
+            if transactions is not None:
+                transactions.check_writable(transaction)
+            queue = queues.queues[partition]
+            delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
+            if delivery is None:
+                delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
+        except (KafkaError, asyncio.CancelledError) as error:
+            self._on_send_failure(transaction, error)
+            raise
+        finally:
+            if transactions is not None:
+                transactions.end_send(transaction)
         if is_sticky and queues.sticky.count(len(value or b""), batch_is_full=bool(queue.waiting) or not queue.open):
             queues.draw()
         return delivery
 
+    @hot_path
     async def send_and_wait(
         self,
         topic: str,
@@ -319,7 +355,7 @@ class Producer:
         *,
         key: Any = None,
         partition: int | None = None,
-        headers: Headers | Sequence[tuple[str, bytes | None]] = (),
+        headers: HeadersLike = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. Takes the arguments of `send`.
@@ -361,7 +397,7 @@ class Producer:
         self._cluster.check_loop()
         self._accumulator.flush()
 
-    async def partitions_of(self, topic: str, patience_ms: int | None = None) -> list[TopicPartition]:
+    async def partitions_of(self, topic: str, patience_ms: float | None = None) -> list[TopicPartition]:
         """Look up a topic's partitions. This creates the topic if auto-creation is enabled.
 
         Args:
@@ -435,7 +471,10 @@ class Producer:
         await self._require_transactions().send_offsets(offsets, group)
 
     async def commit_transaction(self) -> None:
-        """Flush and commit the open transaction.
+        """Wait for sends in progress, flush and commit the open transaction.
+
+        If this is cancelled, a commit that was already requested completes in the background; otherwise the next
+        `begin_transaction` aborts the transaction. To commit it in either case, call this again.
 
         Raises:
             RuntimeError: No transaction is open.
@@ -468,9 +507,9 @@ class Producer:
 
     # ---- internals
 
-    async def _queues_of(self, topic: str, patience_ms: int | None = None) -> TopicQueues:
+    async def _queues_of(self, topic: str, patience_ms: float | None = None) -> TopicQueues:
         patience_ms = self._settings.max_block_ms if patience_ms is None else patience_ms
-        info = await self._cluster.topic(topic, patience_ms)
+        info = await self._cluster.topic(conform("topic", topic, str), patience_ms)
         queues = self._topics.get(topic)
         if queues is None:
             sticky = StickyChoice(self._settings.batch_size, random.random)
@@ -513,6 +552,10 @@ class Producer:
     def _wake_sender(self) -> None:
         self._sender.wake()
 
+    def _on_send_failure(self, transaction: int, error: BaseException) -> None:
+        if self._transactions is not None:
+            self._transactions.fail_send(transaction, error)
+
     def _on_failure(self, batch: ProducerBatch) -> None:
         assert batch.error is not None
         if self._transactions is not None:
@@ -524,12 +567,18 @@ class Producer:
                 self._unreported = self._failed.popleft().unreported_error
 
 
+async def partition_count(producer: Producer, topic: str) -> int:
+    """Look up a topic as part of a send. For callers that run the partitioner themselves."""
+    transaction = 0 if producer._transactions is None else producer._transactions.number
+    try:
+        return len((await producer._queues_of(topic)).queues)
+    except (KafkaError, asyncio.CancelledError) as error:
+        producer._on_send_failure(transaction, error)
+        raise
+
+
 def _first_unreported(batches: Iterable[ProducerBatch]) -> KafkaError | None:
     return next((error for batch in batches if (error := batch.unreported_error) is not None), None)
-
-
-def _checked_headers(headers: Iterable[tuple[str, bytes | None]]) -> Headers:
-    return tuple((name, None if value is None else as_bytes(value)) for name, value in headers)
 
 
 def _acks(acks: int | str) -> int:
@@ -539,8 +588,14 @@ def _acks(acks: int | str) -> int:
         raise ValueError(f"acks must be 0, 1 or 'all', not {acks!r}") from None
 
 
-def _codec(name: str) -> Codec:
+def _codec(name: str, level: int | None) -> Codec:
     try:
-        return Codec.named(name)
+        codec = Codec.named(name)
     except KeyError:
         raise ValueError(f"unknown compression type {name!r}; expected none, gzip, snappy, lz4 or zstd") from None
+    if level is not None:
+        try:
+            deflate(codec, b"trial", level)
+        except Exception as error:  # each library has its own limits and exception
+            raise ValueError(f"compression_level is {level}, which {name} does not support: {error}") from None
+    return codec

@@ -8,7 +8,8 @@ Brokers tell the two apart by request version, so one transaction never mixes th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
 from enum import Enum
 from typing import Final
 
@@ -26,6 +27,7 @@ from ottla.errors import (
     KafkaError,
     OperationNotAttempted,
     ProducerFenced,
+    TransactionAbortable,
     TransactionalIdAuthorizationFailed,
 )
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, TopicPartition
@@ -73,6 +75,9 @@ class State(Enum):
     FAILED = "the producer has failed"
 
 
+_WRITABLE: Final = (State.OPEN, State.FLUSHING)
+
+
 class TransactionManager:
     """The transactions of one producer. `wake` schedules a pass of the sender."""
 
@@ -99,6 +104,11 @@ class TransactionManager:
         self._added: set[TopicPartition] = set()
         self._pending: set[TopicPartition] = set()
         self._adding: asyncio.Task[None] | None = None
+        self._committing: asyncio.Task[None] | None = None
+        self._is_abandoned = False
+        """The call that was ending the transaction was cancelled, so the next `begin` ends it."""
+        self._active_sends = 0
+        self._send_ended = asyncio.Event()
 
     # ---- state
 
@@ -109,10 +119,28 @@ class TransactionManager:
         if self.state not in states:
             raise RuntimeError(f"cannot {action}: {self.state.value}")
 
+    def start_send(self) -> int:
+        """Make the commit wait until `end_send`, and return the transaction's number."""
+        if self.state is not State.OPEN:
+            self._require("send", State.OPEN)
+        self._active_sends += 1
+        return self.number
+
+    def end_send(self, number: int) -> None:
+        if number == self.number:
+            self._active_sends -= 1
+            self._send_ended.set()
+
+    def fail_send(self, number: int, error: BaseException) -> None:
+        """Prevent the commit of transaction `number`, because one of its records never reached a batch."""
+        if number == self.number and self.state in _WRITABLE:
+            self.fail(error if isinstance(error, KafkaError) else TransactionAbortable("a send was cancelled"))
+
     def check_writable(self, number: int) -> None:
-        """Raise unless transaction `number` still accepts records and offsets."""
-        self._require("send", State.OPEN)
-        self._raise_error()
+        """Raise unless a call that started in transaction `number` may still add to it."""
+        if self.state not in _WRITABLE or self.error is not None:
+            self._require("send", *_WRITABLE)
+            self._raise_error()
         if number != self.number:
             raise RuntimeError("cannot send: the transaction ended while this call was waiting")
 
@@ -158,14 +186,17 @@ class TransactionManager:
         self._needs_epoch = False
 
     async def begin(self, discard: Discard) -> None:
-        """Open a transaction, after finishing an interrupted abort. The coordinator learns of it on the first write."""
+        """Open a transaction, after ending an interrupted one. The coordinator learns of it on the first write."""
         async with self._lock:
-            if self.state is State.ABORTING:
+            if self._is_abandoned and self.state is State.COMMITTING:
+                await self._commit()
+            if self.state is State.ABORTING or (self._is_abandoned and self.state in _WRITABLE):
                 await self._abort(discard)
             self._require("begin a transaction", State.READY)
             await self.initialize()
             self.state = State.OPEN
             self.number += 1
+            self._active_sends, self._is_abandoned = 0, False
 
     # ---- partitions and offsets
 
@@ -264,33 +295,57 @@ class TransactionManager:
 
     # ---- ending
 
+    @asynccontextmanager
+    async def _ending(self, action: str, repeated: State) -> AsyncIterator[None]:
+        """Hold the lock to end the current transaction, leaving that to the next `begin` if cancelled."""
+        number = self.number
+        try:
+            async with self._lock:
+                self._require(action, *_WRITABLE, repeated)
+                if number != self.number:
+                    raise RuntimeError(f"cannot {action}: the transaction ended while this call was waiting")
+                yield
+        except asyncio.CancelledError:
+            self._is_abandoned |= number == self.number
+            raise
+
     async def commit(self, flush: Callable[[], Awaitable[None]]) -> None:
         """Flush and commit, or repeat a commit whose outcome is unknown."""
-        async with self._lock:
-            self._require("commit", State.OPEN, State.FLUSHING, State.COMMITTING)
+        async with self._ending("commit", State.COMMITTING):
             if self.state is not State.COMMITTING:
+                await asyncio.sleep(0)  # sends that are scheduled as tasks belong to this transaction
+                self._require("commit", *_WRITABLE)
                 self.state = State.FLUSHING
+                while self._active_sends and self.error is None:
+                    self._send_ended.clear()
+                    await self._send_ended.wait()
                 await flush()
                 self._raise_error()
                 self.state = State.COMMITTING
-            try:
-                await self._end(commit=True)
-            except KafkaError as error:
-                if error.retriable or isinstance(error, ClientClosed):
-                    raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
-                self.state = State.FLUSHING
-                self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
-                raise
-            self._reset()
+            await self._commit()
+
+    async def _commit(self) -> None:
+        """Send EndTxn from a task that outlives a cancelled caller, or collect the result of that task."""
+        task = self._committing = self._committing or asyncio.create_task(self._end(commit=True))
+        await asyncio.wait([task])
+        self._committing = None
+        error = ClientClosed() if task.cancelled() else task.exception()
+        if isinstance(error, KafkaError):
+            if error.retriable or isinstance(error, ClientClosed):
+                raise CommitOutcomeUnknown(f"the transaction may or may not be committed: {error}") from error
+            self.state = State.FLUSHING
+            self.fail(error, is_fatal=isinstance(error, InvalidProducerEpoch))
+        if error is not None:
+            raise error
+        self._reset()
 
     async def abort(self, discard: Discard) -> None:
         """Drop the incomplete batches and abort."""
-        async with self._lock:
-            self._require("abort", State.OPEN, State.FLUSHING, State.ABORTING)
-            self.state = State.ABORTING
+        async with self._ending("abort", State.ABORTING):
             await self._abort(discard)
 
     async def _abort(self, discard: Discard) -> None:
+        self.state = State.ABORTING
         await discard(TransactionAborted())
         if self._adding is not None:
             await asyncio.wait([self._adding])
@@ -323,10 +378,11 @@ class TransactionManager:
         self._pending.clear()
 
     async def close(self) -> None:
-        """Cancel the background request."""
-        if self._adding is not None:
-            self._adding.cancel()
-            await asyncio.wait([self._adding])
+        """Cancel the background requests."""
+        tasks = [task for task in (self._adding, self._committing) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _supports_kip_890(connection: Connection) -> bool:

@@ -13,23 +13,34 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final, Self
 
-from ottla.client.arguments import Topics, flatten_topics
+from ottla.client.arguments import Topics, flatten_topics, poll_timeout_ms
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.serializers import Deserializer
 from ottla.client.share.member import ShareMember
 from ottla.client.share.records import Deserializers, ShareRecord
+from ottla.client.validation import (
+    checked_arguments,
+    conform,
+    hot_path,
+    wrong_type,
+)
 from ottla.model import AcknowledgeType
 
 _log = logging.getLogger(__name__)
 
 DEFAULT_MAX_RECORDS: Final = 500
+LAST_RESPONSE_SECONDS: Final = 0.25
+"""How long a poll that has timed out waits for the response to its last fetch."""
 
 
+@checked_arguments
 class ShareConsumer:
     """Reads topics as a work queue. Each record is locked for one member until it is acknowledged or times out.
 
@@ -58,7 +69,7 @@ class ShareConsumer:
     ) -> None:
         if not group.strip():
             raise ValueError("the share group's id must not be empty")
-        self._cluster = Cluster(bootstrap, cluster or ClusterSettings(allow_auto_create_topics=False))
+        self._cluster = Cluster(bootstrap, cluster)
         self._member = ShareMember(self._cluster, group)
         self._locks = self._member.locks
         self._deserializers = Deserializers(key_deserializer, value_deserializer)
@@ -118,6 +129,7 @@ class ShareConsumer:
             raise ValueError("subscribe needs at least one topic")
         self._member.subscribe(names)
 
+    @hot_path
     async def next_batch(
         self, timeout_ms: int | None = None, *, max_records: int = DEFAULT_MAX_RECORDS
     ) -> list[ShareRecord]:
@@ -136,9 +148,10 @@ class ShareConsumer:
             ValueError: `max_records` is not positive.
             Exception: A deserializer failed. The raw record, `error.consumer_record`, is locked and can be rejected.
         """
+        max_records = conform("max_records", max_records, int)
         if max_records < 1:
             raise ValueError(f"max_records must be at least 1, not {max_records}")
-        raw = await self._poll(max_records, timeout_ms)
+        raw = await self._poll(max_records, poll_timeout_ms(timeout_ms))
         records: list[ShareRecord] = []
         try:
             records = self._deserializers.apply(raw)
@@ -146,6 +159,7 @@ class ShareConsumer:
             self._locks.put_back(raw[len(records) or 1 :])
         return records
 
+    @hot_path
     async def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
         """Acquire one record. Raises the errors of `next_batch`.
 
@@ -174,7 +188,9 @@ class ShareConsumer:
         self._check_open()
         if not self._member.membership.topics:
             raise NotAssigned("this consumer has no topics; call subscribe first")
+        deadline = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
         self._locks.demand += max_records
+        self._locks.deadlines.append(deadline)
         try:
             async with asyncio.timeout(None if timeout_ms is None else max(1, timeout_ms) / 1000):
                 while not (records := self._take(max_records)):
@@ -183,9 +199,20 @@ class ShareConsumer:
                     await self._locks.changed.wait()
                 return records
         except TimeoutError:
-            return []
+            pass
         finally:
             self._locks.demand -= max_records
+            self._locks.deadlines.remove(deadline)
+        return await self._take_last_response(max_records, deadline)
+
+    async def _take_last_response(self, max_records: int, deadline: float) -> list[ShareRecord]:
+        """Wait for the fetches that ended with the poll, since the broker may have locked records for it."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_RESPONSE_SECONDS):
+                while any(end <= deadline for end in self._locks.fetch_deadlines):
+                    self._locks.changed.clear()
+                    await self._locks.changed.wait()
+        return self._take(max_records)
 
     def _take(self, max_records: int) -> list[ShareRecord]:
         self._check_open()
@@ -194,6 +221,7 @@ class ShareConsumer:
         self._member.check_connections()
         return self._locks.take(max_records)
 
+    @hot_path
     def put_back(self, *records: ShareRecord) -> None:
         """Have this consumer's next poll return records again, without using up a delivery attempt.
 
@@ -201,8 +229,10 @@ class ShareConsumer:
             *records: Records that this consumer holds. Others are ignored.
         """
         self._cluster.check_loop()
+        _check_records(records)
         self._locks.put_back(records)
 
+    @hot_path
     async def accept(self, *records: ShareRecord) -> None:
         """Mark records as processed. Once this returns, they are never delivered again.
 
@@ -214,6 +244,7 @@ class ShareConsumer:
         """
         await self._acknowledge(AcknowledgeType.ACCEPT, records)
 
+    @hot_path
     async def release(self, *records: ShareRecord) -> None:
         """Return records to the queue, unless they have reached the delivery limit. Raises as `accept`.
 
@@ -222,6 +253,7 @@ class ShareConsumer:
         """
         await self._acknowledge(AcknowledgeType.RELEASE, records)
 
+    @hot_path
     async def reject(self, *records: ShareRecord) -> None:
         """Mark records as unprocessable, so that they are not delivered again. Raises as `accept`.
 
@@ -230,6 +262,7 @@ class ShareConsumer:
         """
         await self._acknowledge(AcknowledgeType.REJECT, records)
 
+    @hot_path
     async def renew(self, *records: ShareRecord) -> None:
         """Restart the lock timeout of records. Raises as `accept`.
 
@@ -238,38 +271,56 @@ class ShareConsumer:
         """
         await self._acknowledge(AcknowledgeType.RENEW, records)
 
+    @hot_path
     @asynccontextmanager
     async def processing(self, *records: ShareRecord) -> AsyncIterator[None]:
         """Renew locks while a block runs; then accept the records, or release them if it raises.
 
-        The block may acknowledge records itself. A lost lock is logged, not raised: the record is delivered again.
+        The rest of their batch is renewed too. The block may acknowledge or put back records itself. A lost lock is
+        logged, not raised: the record is delivered again.
 
         Args:
             *records: Records that this consumer holds.
         """
         self._check_open()
+        _check_records(records)
         locks = [lock for record in records if (lock := self._locks.find(record))]
+        if len(locks) < len(records):
+            lost = [record for record in records if self._locks.find(record) is None]
+            _log.warning("records may be delivered again: %s", _lock_lost("renew", lost))
+        block = object()
         for lock in locks:
-            lock.is_processing = True
+            self._locks.start_processing(lock, block)
         outcome = AcknowledgeType.RELEASE
         try:
             yield
             outcome = AcknowledgeType.ACCEPT
         finally:
             try:
-                if remaining := [lock.record for lock in locks if lock.is_processing]:
+                if remaining := [lock.record for lock in locks if lock.block is block]:
                     await self._acknowledge(outcome, remaining)
             except (LockLost, ClientClosed) as error:
                 _log.warning("records may be delivered again: %s", error)
 
     async def _acknowledge(self, kind: AcknowledgeType, records: Sequence[ShareRecord]) -> None:
         self._check_open()
+        _check_records(records)
         locks = [self._locks.find(record) for record in records]
         failed = await self._member.acknowledge(kind, filter(None, locks))
         lost = [record for record, lock in zip(records, locks, strict=True) if lock is None or lock in failed]
         if lost:
             cause = next(iter(failed.values()), None)
-            first = f"offset {lost[0].offset} of {lost[0].topic}-{lost[0].partition}"
-            others = f" and {len(lost) - 1} more" if lost[1:] else ""
-            reason = cause or "the lock has expired, its connection was lost, or the record is already acknowledged"
-            raise LockLost(f"cannot {kind.name.lower()} {first}{others}: {reason}", lost) from cause
+            raise _lock_lost(kind.name.lower(), lost, cause) from cause
+
+
+def _check_records(records: Iterable[object]) -> None:
+    for record in records:
+        if not isinstance(record, ShareRecord):
+            raise wrong_type("an item of records", record, "a ShareRecord; pass a list as *records")
+
+
+def _lock_lost(action: str, lost: Sequence[ShareRecord], cause: Exception | None = None) -> LockLost:
+    first = f"offset {lost[0].offset} of {lost[0].topic}-{lost[0].partition}"
+    others = f" and {len(lost) - 1} more" if lost[1:] else ""
+    reason = cause or "the lock has expired, its connection was lost, or the record is already acknowledged"
+    return LockLost(f"cannot {action} {first}{others}: {reason}", lost)

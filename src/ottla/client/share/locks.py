@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -15,6 +16,8 @@ from ottla.errors import KafkaError
 
 MAX_IDLE_SECONDS: Final = 300.0
 """Buffered records are renewed for this long after the application's last activity."""
+UNCLAIMED_SECONDS: Final = 1.0
+"""How long a record that no poll has taken waits for the next one before it is released."""
 
 
 @dataclass(slots=True, eq=False)
@@ -26,8 +29,12 @@ class Lock:
     partition: PartitionId
     acquired_at: float
     seconds: float
+    received_at: float = 0.0
     is_buffered: bool = True
-    is_processing: bool = False
+    poll: int = 0
+    """The number of the poll that returned the record, or 0."""
+    block: object = None
+    """Identifies the `processing` block that will acknowledge the record."""
 
     @property
     def is_expired(self) -> bool:
@@ -40,12 +47,20 @@ class Locks:
     def __init__(self) -> None:
         self.demand = 0
         """How many records the waiting polls would take."""
+        self.deadlines: list[float] = []
+        """When each waiting poll times out."""
+        self.fetch_deadlines: list[float] = []
+        """When the broker stops waiting for each fetch in flight."""
         self.changed = asyncio.Event()
         self.error: KafkaError | None = None
         """Raised by the next poll."""
         self._held: dict[tuple[str, int, int], Lock] = {}
         self._buffer: deque[Lock] = deque()
-        self._active_at = time.monotonic()
+        self._active_at = self._polled_at = time.monotonic()
+        self._polls = 0
+        self._was_poll_empty = True
+        self._oldest_processed = math.inf
+        """The earliest poll of which a record entered `processing` since the last check for renewals."""
 
     def __len__(self) -> int:
         return len(self._held)
@@ -56,6 +71,7 @@ class Locks:
         return 0 if self._buffer or self.error else self.demand
 
     def add(self, lock: Lock) -> None:
+        lock.received_at = time.monotonic()
         self._held[lock.record[:3]] = lock
         self._buffer.append(lock)
         self.changed.set()
@@ -70,7 +86,7 @@ class Locks:
         return None if lock is None or lock.is_expired or lock.record.delivery_count != record.delivery_count else lock
 
     def remove(self, lock: Lock) -> None:
-        lock.is_processing = False
+        lock.block = None
         if self._held.get(lock.record[:3]) is lock:
             del self._held[lock.record[:3]]
 
@@ -79,33 +95,58 @@ class Locks:
 
     def take(self, max_records: int) -> list[ShareRecord]:
         """Hand out buffered records whose locks are still held, or raise a reported error."""
-        self._active_at = time.monotonic()
+        self._active_at = self._polled_at = time.monotonic()
+        self._polls += 1
         records: list[ShareRecord] = []
         while self._buffer and len(records) < max_records:
             lock = self._buffer.popleft()
             if self.find(lock.record) is lock:
-                lock.is_buffered = False
+                lock.is_buffered, lock.poll = False, self._polls
                 records.append(lock.record)
+        self._was_poll_empty = not records
         if not records and self.error is not None:
             error, self.error = self.error, None
             raise error
         return records
 
     def put_back(self, records: Sequence[ShareRecord]) -> None:
-        """Buffer records again that did not reach the application."""
+        """Buffer records again that the application has not processed."""
         for lock in filter(None, map(self.find, reversed(records))):
+            lock.block = None
             if not lock.is_buffered:
                 lock.is_buffered = True
                 self._buffer.appendleft(lock)
                 self.changed.set()
 
+    def start_processing(self, lock: Lock, block: object) -> None:
+        lock.block = block
+        self._oldest_processed = min(self._oldest_processed, lock.poll)
+
+    def unclaimed(self) -> list[Lock]:
+        """Return the buffered records to release because no poll is expected soon.
+
+        A release uses up a delivery attempt. Only first deliveries qualify, so it cannot exhaust a record's limit.
+        """
+        if self.demand or not self._buffer:
+            return []
+        if not self._was_poll_empty and not all(lock.is_buffered for lock in self._held.values()):
+            return []  # the application is working through a backlog
+        cutoff = time.monotonic() - UNCLAIMED_SECONDS
+        surplus = (lock for lock in self._held.values() if not lock.poll and lock.record.delivery_count == 1)
+        return [lock for lock in surplus if max(self._polled_at, lock.received_at) <= cutoff]
+
     def due_for_renewal(self) -> list[Lock]:
-        """Drop expired locks, and return those to renew because a third of their time has passed."""
+        """Drop expired locks, and return those to renew because a third of their time has passed.
+
+        Records returned with or after one that is being processed are waiting for it. Earlier ones were passed over.
+        """
         self.drop(lambda lock: lock.is_expired)
         now = time.monotonic()
-        if any(lock.is_processing for lock in self._held.values()):
+        oldest = min([self._oldest_processed, *(lock.poll for lock in self._held.values() if lock.block)])
+        self._oldest_processed = math.inf
+        if oldest < math.inf:
             self._active_at = now
         if now - self._active_at > MAX_IDLE_SECONDS:
             return []
-        kept = (lock for lock in self._held.values() if lock.is_processing or lock.is_buffered)
+        kept = (lock for lock in self._held.values() if lock.is_buffered or lock.poll >= oldest)
         return [lock for lock in kept if now - lock.acquired_at >= lock.seconds / 3]

@@ -104,6 +104,11 @@ class ShareMember:
             self._route()
             if due := set(self.locks.due_for_renewal()) - self._renewing:
                 self._spawn(self._renew(due), self._tasks)  # a slow broker must not delay the renewals of others
+            if self.locks.unclaimed():
+                self._spawn(self._release_unclaimed(), self._tasks)
+
+    async def _release_unclaimed(self) -> None:
+        await self.acknowledge(AcknowledgeType.RELEASE, self.locks.unclaimed())  # a poll may have run meanwhile
 
     async def _renew(self, locks: set[Lock]) -> None:
         self._renewing |= locks

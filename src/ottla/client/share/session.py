@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -164,11 +165,14 @@ class ShareSession:
             return  # the demand may have changed
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
         self._in_session = set(self.partitions)
+        sent_at = time.monotonic()
+        # A fetch that outlasted the polls would lock records that nobody is waiting for.
+        deadline = min(sent_at + (BUSY_WAIT_MS if self._locks else IDLE_WAIT_MS) / 1000, max(self._locks.deadlines))
         request = ShareFetchRequest(
             group_id=self._group_id,
             member_id=self._member_id,
             share_session_epoch=self._take_epoch(),
-            max_wait_ms=BUSY_WAIT_MS if self._locks else IDLE_WAIT_MS,
+            max_wait_ms=max(1, math.ceil((deadline - sent_at) * 1000)),
             min_bytes=1,
             max_bytes=MAX_BYTES,
             max_records=min(self._locks.wanted, INT32_MAX),
@@ -180,9 +184,13 @@ class ShareSession:
             ],
             forgotten_topics_data=[ForgottenTopic(topic_id=one, partitions=rest) for one, rest in _by_topic(removed)],
         )
-        sent_at = time.monotonic()
         timeout_ms = self._connection.request_timeout_ms + request.max_wait_ms
-        response = await self._connection.call(ApiKey.SHARE_FETCH, request, ShareFetchResponse, timeout_ms)
+        self._locks.fetch_deadlines.append(deadline)
+        try:
+            response = await self._connection.call(ApiKey.SHARE_FETCH, request, ShareFetchResponse, timeout_ms)
+        finally:
+            self._locks.fetch_deadlines.remove(deadline)
+            self._locks.changed.set()
         raise_error(response.error_code, response.error_message)
         errors = [
             error

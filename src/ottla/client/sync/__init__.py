@@ -1,0 +1,29 @@
+"""Blocking versions of the producer, consumer and admin client.
+
+    with Producer("localhost:9092") as producer:
+        producer.send("orders", "value")
+
+    with Consumer("localhost:9092", auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics("orders")
+        for record in consumer:
+            print(record.value)
+
+Threads may share a client; each process needs its own. Network I/O runs on one background event loop. Serializers,
+deserializers, partitioners, iterables and plain listener methods run on the calling thread, so they may block or use
+any client. Switching threads costs more than a record, so use `send_many` and `next_batch` for throughput.
+"""
+
+from typing import TYPE_CHECKING
+
+from ottla.client.loop_thread import LoopThread, shared_loop
+from ottla.client.sync.consumer import Consumer
+from ottla.client.sync.producer import Producer
+from ottla.client.sync.share import ShareConsumer
+from ottla.lazy_exports import lazy_exports
+
+if TYPE_CHECKING:
+    from ottla.client.sync.admin import Admin
+
+__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "ShareConsumer", "shared_loop"]
+
+__getattr__ = lazy_exports(__name__, {"Admin": "admin"})

@@ -1,0 +1,95 @@
+"""What the blocking clients share. `blocking` derives a method from its asyncio form, so the two cannot differ."""
+
+from __future__ import annotations
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager
+from functools import partial, wraps
+from types import TracebackType
+from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
+
+from ottla.client.loop_thread import LoopThread
+from ottla.client.validation import (
+    hot_path,
+)
+
+P = ParamSpec("P")
+T = TypeVar("T")
+TargetT = TypeVar("TargetT")
+OpenedT = TypeVar("OpenedT", bound=AbstractAsyncContextManager[Any])
+
+
+async def opened(make: type[OpenedT], *arguments: object, **options: object) -> OpenedT:
+    """Create and start an asyncio client on the loop."""
+    made = make(*arguments, **options)
+    await made.__aenter__()
+    return made
+
+
+async def _invoke(function: Callable[..., T], *arguments: object) -> T:
+    return function(*arguments)
+
+
+def within(loop: LoopThread, block: AbstractAsyncContextManager[None]) -> Iterator[None]:
+    """Enter an asynchronous context on the loop, yield once, and exit it."""
+    loop.run(block.__aenter__())
+    try:
+        yield
+    except BaseException as error:
+        loop.run(block.__aexit__(type(error), error, error.__traceback__))
+        raise
+    loop.run(block.__aexit__(None, None, None))
+
+
+class Facade(Generic[TargetT]):
+    """The blocking form of an object that lives on the background loop."""
+
+    _loop: LoopThread
+    _target: TargetT
+
+    def _on_loop(self, function: Callable[..., T], *arguments: object) -> T:
+        return function(*arguments) if self._loop.is_current else self._loop.run(_invoke(function, *arguments))
+
+
+@overload
+def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]: ...
+@overload
+def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]: ...
+def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a method of a `Facade` that runs its target's `method` on the loop, with the same signature."""
+    is_async = inspect.iscoroutinefunction(method)
+
+    @hot_path  # the target checks the arguments
+    @wraps(method)
+    def call(self: Facade[Any], *arguments: object, **options: object) -> Any:
+        options = {name: _evaluated(value) for name, value in options.items()}
+        work = partial(getattr(self._target, method.__name__), *map(_evaluated, arguments), **options)
+        return self._loop.run(work()) if is_async else self._on_loop(work)
+
+    return call
+
+
+def _evaluated(argument: object) -> object:
+    """Run a lazy iterable on the calling thread, where it may block."""
+    return list(argument) if isinstance(argument, Iterable) and not isinstance(argument, Collection) else argument
+
+
+class Client(Facade[TargetT], ABC):
+    """A client that is closed at the end of a `with` block."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close the client. In a forked child this does nothing, since the connections belong to the parent."""
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client cannot be pickled; pass its address and create a client in each process")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()

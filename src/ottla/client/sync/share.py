@@ -1,0 +1,103 @@
+"""The blocking share consumer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from ottla.client.cluster import ClusterSettings
+from ottla.client.errors import ClientClosed
+from ottla.client.loop_thread import shared_loop
+from ottla.client.serializers import Deserializer
+from ottla.client.share import consumer as async_share
+from ottla.client.share.records import Deserializers, ShareRecord
+from ottla.client.sync.base import Client, blocking, opened, within
+from ottla.client.validation import (
+    checked_arguments,
+    hot_path,
+)
+
+
+@checked_arguments
+class ShareConsumer(Client[async_share.ShareConsumer]):
+    """A blocking `ottla.client.ShareConsumer`, which documents the arguments. It connects on creation.
+
+    Raises:
+        ValueError: An address is invalid or the group id is empty.
+        ClusterUnreachable: No bootstrap address responds.
+    """
+
+    def __init__(
+        self,
+        bootstrap: str | Iterable[str],
+        *,
+        group: str,
+        key_deserializer: Deserializer | None = None,
+        value_deserializer: Deserializer | None = None,
+        cluster: ClusterSettings | None = None,
+    ) -> None:
+        self._loop = shared_loop()
+        self._deserializers = Deserializers(key_deserializer, value_deserializer)
+        self._is_closing = False
+        self._target = self._loop.run(opened(async_share.ShareConsumer, bootstrap, group=group, cluster=cluster))
+
+    start = blocking(async_share.ShareConsumer.start)
+    subscribe = blocking(async_share.ShareConsumer.subscribe)
+    put_back = blocking(async_share.ShareConsumer.put_back)
+    accept = blocking(async_share.ShareConsumer.accept)
+    release = blocking(async_share.ShareConsumer.release)
+    reject = blocking(async_share.ShareConsumer.reject)
+    renew = blocking(async_share.ShareConsumer.renew)
+
+    @hot_path
+    def next_batch(
+        self, timeout_ms: int | None = None, *, max_records: int = async_share.DEFAULT_MAX_RECORDS
+    ) -> list[ShareRecord]:
+        """Blocking form of `ottla.client.ShareConsumer.next_batch`."""
+        self._loop.check_usable()
+        raw: list[ShareRecord] = []
+        is_abandoned = False
+
+        async def take() -> None:
+            taken = await self._target.next_batch(timeout_ms, max_records=max_records)
+            if is_abandoned:
+                self._target.put_back(*taken)
+            else:
+                raw.extend(taken)
+
+        try:
+            self._loop.run(take())
+            records = self._deserializers.apply(raw)
+        except BaseException as error:
+            is_abandoned = True
+            kept = 1 if hasattr(error, "consumer_record") else 0
+            self._on_loop(lambda: self._target.put_back(*raw[kept:]))
+            raise
+        if len(records) < len(raw):
+            self.put_back(*raw[len(records) :])
+        return records
+
+    @hot_path
+    def next_record(self, timeout_ms: int | None = None) -> ShareRecord | None:
+        """Blocking form of `ottla.client.ShareConsumer.next_record`."""
+        return next(iter(self.next_batch(timeout_ms, max_records=1)), None)
+
+    def __iter__(self) -> Iterator[ShareRecord]:
+        """Iterate over records until the consumer is closed."""
+        try:
+            yield from iter(self.next_record, None)
+        except ClientClosed:
+            if not self._is_closing:
+                raise
+
+    @hot_path
+    @contextmanager
+    def processing(self, *records: ShareRecord) -> Iterator[None]:
+        """Renew locks during a `with` block, then accept or release. See `ottla.client.ShareConsumer.processing`."""
+        yield from within(self._loop, self._target.processing(*records))
+
+    def close(self) -> None:
+        """Close the consumer, also from another thread or a signal handler. See `ottla.client.ShareConsumer.close`."""
+        if self._loop.is_alive:
+            self._is_closing = True
+            self._loop.run(self._target.close())

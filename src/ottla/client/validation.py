@@ -1,0 +1,279 @@
+"""Checks public arguments and settings against their annotations, so that a mistake is reported at the call.
+
+An unambiguous equivalent is converted: a plain tuple to a named one, a number or name to an enum member, `1e6` to an
+integer. Anything else raises `TypeError` or `ValueError`. Annotations are evaluated on first use, so the types of
+checked parameters must be imported at run time.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+import operator
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from functools import cache, partial, wraps
+from numbers import Real
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from ottla.config.values import INT32_MAX, INT64_MAX
+
+ClassT = TypeVar("ClassT", bound=type)
+FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
+Converter = Callable[[str, Any], Any]
+"""Takes the name to use in error messages and a value; returns the value in its annotated type."""
+
+NON_NEGATIVE: Final = (0, INT64_MAX)
+POSITIVE: Final = (1, INT64_MAX)
+NON_NEGATIVE_INT32: Final = (0, INT32_MAX)
+POSITIVE_INT32: Final = (1, INT32_MAX)
+
+
+def wrong_type(name: str, value: object, expected: str) -> TypeError:
+    """Return the error for an argument. It omits the value, which may be a secret."""
+    error = TypeError(f"{name} has type {type(value).__name__}; expected {expected}")
+    vars(error).update(argument=name, expected=expected)  # a union combines the errors of its options
+    return error
+
+
+def checked_arguments(cls: ClassT) -> ClassT:
+    """Check the arguments of a class's constructor and public methods, except those marked `hot_path`."""
+    for name, method in list(vars(cls).items()):
+        is_public = name == "__init__" or not name.startswith("_")
+        if is_public and inspect.isfunction(method) and not hasattr(method, "is_hot_path"):
+            setattr(cls, name, _checked(method))
+    return cls
+
+
+def hot_path(method: FunctionT) -> FunctionT:
+    """Exempt a method that may run for every record from `checked_arguments`. It must reject bad input itself."""
+    vars(method)["is_hot_path"] = True
+    return method
+
+
+def check_fields(instance: Any) -> None:
+    """Check and convert the fields of a frozen dataclass."""
+    for field in fields(instance):
+        value = getattr(instance, field.name)
+        if value is not field.default and (convert := _field_converter(instance.__class__, field.name)):
+            object.__setattr__(instance, field.name, convert(field.name, value))
+
+
+def check_settings(settings: Any, **limits: tuple[int, int]) -> None:
+    """Like `check_fields`, with inclusive limits for sizes and durations. Infinity stands for the upper limit."""
+    for field in fields(settings):
+        value = getattr(settings, field.name)
+        if field.name in limits and value is not field.default:
+            low, high = limits[field.name]
+            value = high if value == math.inf else _number(field.name, value)
+            if not low <= value <= high:
+                raise ValueError(f"{field.name} is {value}; expected {low} to {high}")
+            object.__setattr__(settings, field.name, math.ceil(value) if field.type == "int" else value)
+    check_fields(settings)
+
+
+def conform(name: str, value: object, annotation: Any) -> Any:
+    """Return one argument in its annotated type."""
+    return _converter(annotation)(name, value)
+
+
+# ---- signatures
+
+
+def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
+    if method.__annotations__.keys() <= {"return"}:
+        return method
+    signature = cache(partial(inspect.signature, method))
+
+    @cache
+    def converter_of(name: str) -> Converter:
+        parameter = signature().parameters[name]
+        convert = _declared(method.__module__, parameter.annotation, parameter.default)
+        return partial(_items, convert) if parameter.kind is parameter.VAR_POSITIONAL else convert
+
+    @wraps(method)
+    def call(*arguments: object, **options: object) -> Any:
+        try:
+            bound = signature().bind(*arguments, **options)
+        except TypeError as error:
+            raise TypeError(f"{method.__qualname__}(): {error}") from None
+        for name, value in bound.arguments.items():
+            if name != "self":
+                bound.arguments[name] = converter_of(name)(name, value)
+        return method(*bound.args, **bound.kwargs)
+
+    @wraps(method)
+    async def call_async(*arguments: object, **options: object) -> Any:
+        return await call(*arguments, **options)
+
+    return call_async if inspect.iscoroutinefunction(method) else call
+
+
+@cache
+def _field_converter(cls: Any, name: str) -> Converter | None:
+    """Return None for a field that an application's subclass adds."""
+    owner = next(base for base in reversed(cls.__mro__) if name in getattr(base, "__dataclass_fields__", ()))
+    field = owner.__dataclass_fields__[name]
+    return _declared(owner.__module__, field.type, field.default) if owner.__module__.startswith("ottla.") else None
+
+
+def _declared(module: str, annotation: object, default: object) -> Converter:
+    """Return the converter of a parameter or field. None may stand for an empty default."""
+    holder = SimpleNamespace(__annotations__={"value": annotation})
+    convert = _converter(get_type_hints(holder, vars(sys.modules[module]))["value"])
+    if default in ("", ()):
+        return lambda name, value: default if value is None else convert(name, value)
+    return convert
+
+
+@cache
+def _converter(annotation: Any) -> Converter:
+    origin, parts = get_origin(annotation), get_args(annotation)
+    if origin is None:
+        return _SIMPLE.get(annotation) or _class_converter(annotation)
+    if origin in (Union, UnionType):
+        return partial(_union, [_converter(part) for part in parts if part is not NoneType], NoneType in parts)
+    if origin is Callable:
+        return check_callback if parts[1] is object else _function
+    if issubclass(origin, Mapping):
+        return partial(_mapping, _converter(parts[0]), _converter(parts[1]))
+    return partial(_items, _converter(parts[0]))
+
+
+def _class_converter(cls: Any) -> Converter:
+    if issubclass(cls, Enum):
+        return partial(_member, cls)
+    if hasattr(cls, "_fields"):
+        hints, defaults = cls.__annotations__, cls._field_defaults
+        converters = {field: _declared(cls.__module__, hints[field], defaults.get(field)) for field in cls._fields}
+        return partial(_named_tuple, cls, converters)
+    methods = [name for name, member in vars(cls).items() if inspect.isfunction(member)]
+    interface = [] if is_dataclass(cls) else [name for name in methods if name == "__call__" or name[0] != "_"]
+    return partial(_instance, cls, interface)
+
+
+# ---- converters
+
+
+def _boolean(name: str, value: object) -> bool:
+    if not hasattr(value, "__bool__"):  # the text "false" would count as true
+        raise wrong_type(name, value, "True or False")
+    return bool(value)
+
+
+def _integer(name: str, value: Any) -> int:
+    try:
+        number = int(value) if isinstance(value, float) and value.is_integer() else operator.index(value)
+    except TypeError:
+        raise wrong_type(name, value, "an integer") from None
+    if not -INT64_MAX - 1 <= number <= INT64_MAX:
+        raise ValueError(f"{name} is {number}; expected an integer that fits in 64 bits")
+    return number
+
+
+def _number(name: str, value: Any) -> Any:
+    if not isinstance(value, Real):
+        raise wrong_type(name, value, "a number")
+    if math.isnan(value):
+        raise ValueError(f"{name} is NaN; expected a number")
+    return value
+
+
+def _text(name: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise wrong_type(name, value, "a string")
+    value.encode()  # a lone surrogate must fail here, not in a request shared with other calls
+    return value
+
+
+def _bytes(name: str, value: Any) -> bytes:
+    try:
+        return value if isinstance(value, bytes) else bytes(memoryview(value))
+    except TypeError:
+        raise wrong_type(name, value, "bytes") from None
+
+
+def _function(name: str, value: object) -> object:
+    if not callable(value):
+        raise wrong_type(name, value, "a function")
+    return value
+
+
+def check_callback(name: str, value: object) -> object:
+    """Check a function whose result is discarded, so that the body of an `async def` would never run."""
+    code = getattr(value, "__code__", None)  # several times faster than `inspect.iscoroutinefunction`
+    if code is None:
+        return _function(name, value)
+    if code.co_flags & inspect.CO_COROUTINE:
+        raise TypeError(f"{name} is never awaited; expected a plain function instead of `async def`")
+    return value
+
+
+def _member(cls: type[Enum], name: str, value: object) -> Enum:
+    key = value.name if isinstance(value, Enum) and not isinstance(value, str) else value
+    if not isinstance(key, str | int):
+        raise wrong_type(name, value, cls.__name__)
+    for member in cls:
+        if member.name == key.upper() if isinstance(key, str) else member.value == key:
+            return member
+    raise ValueError(f"{name} is {value!r}; expected one of {', '.join(cls.__members__)}")
+
+
+def _named_tuple(cls: Any, converters: Mapping[str, Converter], name: str, value: Any) -> object:
+    if type(value) is not cls:
+        if all(hasattr(value, field) for field in converters):  # another library's type, in any field order
+            value = [getattr(value, field) for field in converters]
+        elif type(value) not in (tuple, list) or not 0 <= len(converters) - len(value) <= len(cls._field_defaults):
+            raise wrong_type(name, value, f"{cls.__name__}({', '.join(converters)})")
+    pairs = zip(converters.items(), value, strict=False)
+    return cls(*[convert(f"{field} of {name}", item) for (field, convert), item in pairs])
+
+
+def _instance(cls: type, interface: Collection[str], name: str, value: object) -> object:
+    """Accept an instance, or a duck-typed object that has a method of `interface`."""
+    if cls in value.__class__.__mro__:
+        return value
+    if isinstance(value, type) or not any(hasattr(value, method) for method in interface):
+        raise wrong_type(name, value, f"an instance of {cls.__name__}")
+    return value
+
+
+def _items(convert: Converter, name: str, value: object) -> Collection[object]:
+    if isinstance(value, str | bytes | bytearray) or not isinstance(value, Iterable):
+        raise wrong_type(name, value, f"a list of {name.rpartition(' ')[2].replace('_', ' ')}")
+    item_name = f"an item of {name}"
+    items = [convert(item_name, item) for item in value]
+    return tuple(items) if isinstance(value, tuple) else items
+
+
+def _mapping(convert_key: Converter, convert_value: Converter, name: str, value: Any) -> dict[object, object]:
+    if not hasattr(value, "items"):
+        raise wrong_type(name, value, "a dict")
+    key_name = f"a key of {name}"
+    return {convert_key(key_name, key): convert_value(f"{name}[{key}]", item) for key, item in value.items()}
+
+
+def _union(options: Iterable[Converter], is_optional: bool, name: str, value: object) -> object:
+    if value is None and is_optional:
+        return None
+    errors: list[TypeError] = []
+    for convert in options:
+        try:
+            return convert(name, value)
+        except TypeError as error:
+            errors.append(error)
+    nested = next((one for one in errors if vars(one).get("argument") != name), None)
+    raise nested or wrong_type(name, value, " or ".join(vars(one)["expected"] for one in errors))
+
+
+_SIMPLE: Final[Mapping[object, Converter]] = {
+    Any: lambda _, value: value,
+    bool: _boolean,
+    bytes: _bytes,
+    float: _number,
+    int: _integer,
+    str: _text,
+}
