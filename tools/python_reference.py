@@ -11,32 +11,11 @@ import griffe
 
 SOURCE: Final = Path(__file__).parents[1] / "src"
 
-ADMIN_MODULES: Final = (
-    *(
-        f"ottla.client.admin.{name}"
-        for name in [
-            "acls",
-            "configs",
-            "groups",
-            "quorum",
-            "replicas",
-            "share_groups",
-            "tokens",
-            "transactions",
-            "users",
-        ]
-    ),
-    "ottla.client.list_offsets",
-    "ottla.client.metadata",
-)
-"""Only their classes are public: the operations and value types of `Admin`."""
-
 PUBLIC_MODULES: Final = (
     "ottla",
     "ottla.client",
     "ottla.client.sync",
     "ottla.client.admin",
-    *ADMIN_MODULES,
     "ottla.client.security",
     "ottla.client.errors",
     "ottla.client.serializers",
@@ -96,7 +75,7 @@ def _exports(module: griffe.Module) -> Iterator[griffe.Object]:
         if not member.is_public:
             continue
         is_listed_class = member.is_class and "code" not in member.keywords  # error codes have their own page
-        if is_listed_class or (member.is_function and module.path not in ADMIN_MODULES):
+        if is_listed_class or member.is_function:
             yield member
 
 

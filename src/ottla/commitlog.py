@@ -14,10 +14,11 @@ last record left by a crash. `read_log` and `check_log` never modify the file.
 
 from __future__ import annotations
 
+import os
 import struct
 import sys
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from threading import Lock
@@ -92,7 +93,9 @@ def _value(file: File, span: _Span) -> bytes:
     return value
 
 
-def read_log(path: str, start_offset: int = 0, *, filesystem: FileSystem | None = None) -> Iterator[LogRecord]:
+def read_log(
+    path: str | os.PathLike[str], start_offset: int = 0, *, filesystem: FileSystem | None = None
+) -> Iterator[LogRecord]:
     """Read a commit log without locking it or checking the order of its offsets.
 
     Args:
@@ -110,8 +113,8 @@ def read_log(path: str, start_offset: int = 0, *, filesystem: FileSystem | None 
     return _read(_open(path, filesystem), start_offset)
 
 
-def _open(path: str, filesystem: FileSystem | None) -> File:
-    return (filesystem or LocalFileSystem()).open(path)
+def _open(path: str | os.PathLike[str], filesystem: FileSystem | None) -> File:
+    return (filesystem or LocalFileSystem()).open(os.fspath(path))
 
 
 def _read(file: File, start_offset: int) -> Iterator[LogRecord]:
@@ -133,7 +136,7 @@ class CheckResult:
     problem: TornTail | WrongOffset | None
 
 
-def check_log(path: str, *, filesystem: FileSystem | None = None) -> CheckResult:
+def check_log(path: str | os.PathLike[str], *, filesystem: FileSystem | None = None) -> CheckResult:
     """Check that the records in `path` are complete and numbered consecutively from 0.
 
     Returns:
@@ -215,7 +218,7 @@ class CommitLog:
 
     def __init__(
         self,
-        path: str,
+        path: str | os.PathLike[str],
         *,
         filesystem: FileSystem | None = None,
         max_value_bytes: int = DEFAULT_MAX_VALUE_BYTES,
@@ -233,7 +236,7 @@ class CommitLog:
             OSError: The file cannot be opened.
             KafkaStorageError: Another process has it open.
         """
-        self._path = path
+        self._path = path = os.fspath(path)
         self._filesystem = filesystem = filesystem or LocalFileSystem()
         self._max_value_bytes = min(max_value_bytes, MAX_SIZE)
         self._mutex = Lock()
@@ -288,7 +291,7 @@ class CommitLog:
         """Append one value and return its offset once it is durable. Raises the errors of `append_many`."""
         return self.append_many([value])
 
-    def append_many(self, values: Sequence[bytes]) -> int:
+    def append_many(self, values: Iterable[bytes]) -> int:
         """Append `values` in order. If the call fails, none is appended.
 
         Returns:
@@ -300,6 +303,8 @@ class CommitLog:
                 appends.
             WrongOffset: The file's offsets are not consecutive.
         """
+        # A generator can be read only once, and the length of a buffer such as an array does not count bytes.
+        values = [value if type(value) is bytes else bytes(memoryview(value)) for value in values]
         for value in values:
             if len(value) > self._max_value_bytes:
                 raise MessageTooLarge(f"a value of {len(value)} bytes exceeds the limit of {self._max_value_bytes}")

@@ -1,10 +1,25 @@
-"""Lists and single names are interchangeable, or the mistake is reported."""
+"""Equivalent forms of an argument work, and mistakes are reported at the call."""
 
 import asyncio
+import math
+from array import array
+from collections import namedtuple
 
 import pytest
 
-from ottla.client import Consumer, TopicPartition, sync
+from ottla import decode
+from ottla.client import (
+    ClientProperties,
+    ConnectionSettings,
+    Consumer,
+    FetchSettings,
+    IsolationLevel,
+    ProducerSettings,
+    TopicPartition,
+    sync,
+)
+from ottla.commitlog import CommitLog, read_log
+from ottla.errors import UnknownTopicOrPartition
 
 
 def test_a_consumer_accepts_lists(ottla_broker):
@@ -39,3 +54,70 @@ def test_deserialize_is_any_truth_value(ottla_broker):
 
     ottla_broker.produce("orders", b"coffee")
     assert [asyncio.run(read(deserialize)) for deserialize in (0, 1)] == [b"coffee", 6]
+
+
+@pytest.mark.parametrize("level", [1, "read_committed", "READ_COMMITTED"])
+def test_an_enum_may_be_given_by_number_or_name(level):
+    assert FetchSettings(isolation_level=level).isolation_level is IsolationLevel.READ_COMMITTED
+
+
+def test_loosely_typed_settings_keep_working():
+    settings = ProducerSettings(buffer_memory=1e8 / 3, max_block_ms=math.inf, enable_idempotence=0, linger_ms=0.5)
+    assert (settings.buffer_memory, settings.max_block_ms, settings.linger_ms) == (33_333_334, 2**63 - 1, 0.5)
+    assert settings.enable_idempotence is False
+    assert ConnectionSettings(ssl=True, client_id=None).ssl.check_hostname
+
+
+def test_tuples_and_types_of_other_libraries_are_converted(ottla_broker):
+    ottla_broker.produce("orders", b"coffee")
+    foreign = namedtuple("OffsetAndMetadata", "offset metadata leader_epoch")
+    with sync.Consumer(ottla_broker.address, group="g", auto_offset_reset="earliest") as consumer:
+        consumer.assign([("orders", 0)])
+        assert consumer.next_record(math.inf).value == b"coffee"
+        assert consumer.next_record(-0.5) is None
+        consumer.commit({("orders", 0): foreign(1, None, -1)})
+        assert consumer.committed() == {("orders", 0): (1, -1, "")}
+        with pytest.raises(TypeError, match="partition of an item of partitions has type str; expected an integer"):
+            consumer.assign([("orders", "0")])
+
+
+def test_headers_are_stored_as_given_or_refused(ottla_broker):
+    with sync.Producer(ottla_broker.address) as producer:
+        for headers in (("id", "42"), ["id"], {"id": 42}, [(b"id", b"42")]):
+            with pytest.raises(TypeError, match="headers"):
+                producer.send("orders", b"", headers=headers)
+        for headers in ({"id": b"42"}, [["id", "42"]], zip(["id"], [b"42"], strict=True)):
+            producer.send("orders", b"", headers=headers)
+    assert [record.headers for record in ottla_broker.records("orders")] == [(("id", b"42"),)] * 3
+
+
+def test_mistakes_that_would_only_show_in_the_background_are_refused(ottla_broker):
+    with pytest.raises(ValueError, match="compression_level"):
+        sync.Producer(ottla_broker.address, settings=ProducerSettings(compression_type="gzip", compression_level=12))
+    with pytest.raises(TypeError, match="never awaited"):
+        Consumer(ottla_broker.address, on_retry=asyncio.sleep)
+
+
+def test_only_a_producer_creates_topics_by_default(ottla_broker):
+    address, cluster = ottla_broker.address, ClientProperties({"retry.backoff.ms": 1}).cluster_settings()
+    with sync.Consumer(address, cluster=cluster) as consumer, pytest.raises(UnknownTopicOrPartition):
+        consumer.assign_topics("misspelt")
+    with sync.Producer(address, cluster=cluster) as producer, sync.Admin(address, cluster=cluster) as admin:
+        admin.list_offsets({("misspelt", 0): 0})
+        producer.send("orders", b"")
+        assert [topic.name for topic in admin.list_topics()] == ["orders"]
+
+
+def test_a_commit_log_takes_paths_generators_and_buffers(tmp_path):
+    with CommitLog(tmp_path / "log") as log:
+        log.append_many(iter([array("H", [0, 0]), b"next"]))
+    assert [record.value for record in read_log(tmp_path / "log")] == [bytes(4), b"next"]
+
+
+def test_decode_refuses_an_isolation_level_that_it_would_ignore():
+    with pytest.raises((TypeError, ValueError), match="IsolationLevel"):
+        decode(b"", 0, 0, isolation_level="read_committed")
+
+
+def test_a_property_in_bytes_is_decoded():
+    assert ClientProperties({"client.id": b"shop"}).get("client.id") == "shop"

@@ -122,17 +122,20 @@ def run_command(words: Sequence[str]) -> int:
         return INTERRUPTED
     except BrokenPipeError:
         raise
-    except (click.ClickException, OSError) as error:
+    except (click.ClickException, OSError, ValueError) as error:
         return _report_error(error)
     return 0
 
 
-def _report_error(error: click.ClickException | OSError) -> int:
-    from ottla.cli.common.output import FAILED, describe_os_error, say, say_error
+def _report_error(error: click.ClickException | OSError | ValueError) -> int:
+    from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say, say_error
 
     if isinstance(error, OSError):
         say_error(describe_os_error(error))
         return FAILED
+    if isinstance(error, ValueError):
+        say_error(describe_invalid(error))
+        return click.UsageError.exit_code
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         for line in error.format_message().splitlines():
             say(line)

@@ -21,15 +21,20 @@ if TYPE_CHECKING:
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.group.membership import GroupSettings, RebalanceListener
-    from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
+    from ottla.client.group.offsets import GroupMetadata, MemberIdentity, OffsetAndMetadata
+    from ottla.client.list_offsets import OffsetAndTimestamp
+    from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo
+    from ottla.client.partitioner import Partitioner
     from ottla.client.producer.batch import Delivery, RecordMetadata, Written
     from ottla.client.producer.producer import Producer, ProducerSettings
     from ottla.client.properties import ClientProperties
+    from ottla.client.serializers import Deserializer, Serializer
     from ottla.client.share.consumer import ShareConsumer
     from ottla.client.share.records import ShareRecord
 
 __all__ = [
     "Admin",
+    "BrokerAddress",
     "ClientProperties",
     "ClusterSettings",
     "ConnectionSettings",
@@ -37,23 +42,31 @@ __all__ = [
     "ConsumerBatch",
     "ConsumerRecord",
     "Delivery",
+    "Deserializer",
     "FetchSettings",
     "GroupMetadata",
     "GroupSettings",
     "IsolationLevel",
+    "MemberIdentity",
     "OffsetAndMetadata",
+    "OffsetAndTimestamp",
+    "PartitionInfo",
+    "Partitioner",
     "Producer",
     "ProducerSettings",
     "RebalanceListener",
     "RecordMetadata",
+    "Serializer",
     "ShareConsumer",
     "ShareRecord",
+    "TopicInfo",
     "TopicPartition",
     "Written",
 ]
 
 _MODULES: Final = {
     "Admin": "admin.admin",
+    "BrokerAddress": "metadata",
     "ClientProperties": "properties",
     "ClusterSettings": "cluster",
     "ConnectionSettings": "connection",
@@ -61,16 +74,23 @@ _MODULES: Final = {
     "ConsumerBatch": "consumer.records",
     "ConsumerRecord": "consumer.records",
     "Delivery": "producer.batch",
+    "Deserializer": "serializers",
     "FetchSettings": "consumer.fetcher",
     "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
+    "MemberIdentity": "group.offsets",
     "OffsetAndMetadata": "group.offsets",
+    "OffsetAndTimestamp": "list_offsets",
+    "PartitionInfo": "metadata",
+    "Partitioner": "partitioner",
     "Producer": "producer.producer",
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
     "RecordMetadata": "producer.batch",
+    "Serializer": "serializers",
     "ShareConsumer": "share.consumer",
     "ShareRecord": "share.records",
+    "TopicInfo": "metadata",
     "Written": "producer.batch",
 }
 

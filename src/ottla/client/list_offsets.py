@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
@@ -19,6 +19,9 @@ from ottla.protocol.messages.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+
+PARTITIONS_PER_REQUEST: Final = 1000
+"""Larger lookups are split, so that none occupies a broker for long."""
 
 
 class OffsetAndTimestamp(NamedTuple):
@@ -54,6 +57,22 @@ async def list_offsets(
     """
     request = partial(_request_offsets, cluster, timestamps_ms, isolation_level)
     return await call_leaders(cluster, timestamps_ms, request, deadline)
+
+
+async def available_offsets(
+    cluster: Cluster,
+    partitions: Iterable[TopicPartition],
+    timestamp_ms: int,
+    isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+) -> dict[TopicPartition, int]:
+    """Look up offsets, omitting partitions that fail or have no leader in the cached metadata."""
+    led = [partition for partition in partitions if cluster.leader_of(partition) is not None]
+    found: dict[TopicPartition, int] = {}
+    for start in range(0, len(led), PARTITIONS_PER_REQUEST):
+        wanted = dict.fromkeys(led[start : start + PARTITIONS_PER_REQUEST], timestamp_ms)
+        results = await list_offsets(cluster, wanted, isolation_level)
+        found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
+    return found
 
 
 async def _request_offsets(

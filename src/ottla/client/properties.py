@@ -22,6 +22,7 @@ from ottla.client.cluster import ClusterSettings
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
 from ottla.client.property_rules import superseded_by, why_unused
+from ottla.client.validation import conform
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
@@ -224,8 +225,8 @@ def merge_properties(*sources: Mapping[str, object]) -> dict[str, str]:
     protocol = None
     for source in sources:
         texts = {
-            canonical_name(name): ",".join(value) if isinstance(value, list | tuple) else str(value).strip()
-            for name, value in source.items()
+            canonical_name(name): _as_text(value)
+            for name, value in conform("sources", source, Mapping[str, Any]).items()
             if value is not None
         }
         # Reinserting keeps the order of precedence, which matters where two properties set the same field.
@@ -346,6 +347,12 @@ class ClientProperties:
             for name, value in self._values.items()
             if PROPERTIES[name].section == section
         }
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, list | tuple | set):
+        return ",".join(map(_as_text, value))
+    return (value.decode() if isinstance(value, bytes) else str(value)).strip()
 
 
 def _parse(name: str, text: str) -> Any:

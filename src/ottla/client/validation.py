@@ -19,7 +19,8 @@ from numbers import Real
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from ottla.config.values import INT32_MAX, INT64_MAX
+from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
+from ottla.protocol.primitives import EncodeError
 
 ClassT = TypeVar("ClassT", bound=type)
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
@@ -70,7 +71,7 @@ def check_settings(settings: Any, **limits: tuple[int, int]) -> None:
             low, high = limits[field.name]
             value = high if value == math.inf else _number(field.name, value)
             if not low <= value <= high:
-                raise ValueError(f"{field.name} is {value}; expected {low} to {high}")
+                raise ConfigError(f"{field.name} is {value}; expected {low} to {high}")
             object.__setattr__(settings, field.name, math.ceil(value) if field.type == "int" else value)
     check_fields(settings)
 
@@ -170,7 +171,7 @@ def _integer(name: str, value: Any) -> int:
     except TypeError:
         raise wrong_type(name, value, "an integer") from None
     if not -INT64_MAX - 1 <= number <= INT64_MAX:
-        raise ValueError(f"{name} is {number}; expected an integer that fits in 64 bits")
+        raise EncodeError(f"{name} is {number}; expected an integer that fits in 64 bits")
     return number
 
 

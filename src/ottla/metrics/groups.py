@@ -12,6 +12,7 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.share.offsets import Progress
 from ottla.broker.runtime.loop import run_steps
 from ottla.errors import KafkaError
+from ottla.lag import sum_lags
 from ottla.metrics.lag import LagReader
 from ottla.metrics.scrape import Family, Scrape
 from ottla.model import OFFSETS_TOPIC, TopicPartition
@@ -86,13 +87,13 @@ async def _collect_lag(
         await scrape.pause()
         labels = (group_id, topic, str(number))
         scrape.add(OFFSET, offset, *labels)
-        lag = await reader.read(TopicPartition(topic, number), offset)
+        unfinished = progress.get(TopicPartition(topic, number), Progress()).lag
+        lag = await reader.read(TopicPartition(topic, number), offset, None if unfinished < 0 else unfinished)
+        lags.append(None if lag is None else lag.records)
         if lag is not None:
-            unfinished = progress.get(TopicPartition(topic, number), Progress()).lag
-            lags.append(lag.records if unfinished < 0 else min(lag.records, unfinished))
-            scrape.add(LAG, lags[-1], *labels)
+            scrape.add(LAG, lag.records, *labels)
             if lag.seconds is not None:
                 scrape.add(LAG_SECONDS, lag.seconds, *labels)
     scrape.add(OFFSET_SUM, sum(offsets.values()), group_id, topic)
-    if len(lags) == len(offsets):  # a partial sum would look like progress
-        scrape.add(LAG_SUM, sum(lags), group_id, topic)
+    if (total := sum_lags(lags)) is not None:
+        scrape.add(LAG_SUM, total, group_id, topic)

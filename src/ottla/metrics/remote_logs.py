@@ -9,7 +9,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.errors import LeaderNotAvailable
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic
 from ottla.protocol.schema import Message
@@ -41,13 +41,21 @@ class RemoteLogs:
             raise LeaderNotAvailable
         return self._offsets[key][number]
 
-    async def batches(self, partition: Partition, offset: int, max_bytes: int) -> bytes:
-        """Return at least the batch that holds `offset`, or nothing if the leader cannot read it now."""
+    async def batches(
+        self, partition: Partition, offset: int, max_bytes: int, isolation: IsolationLevel
+    ) -> tuple[bytes, list[tuple[int, int]], int]:
+        """Return batches from the one that holds `offset`, their aborted transactions and the last stable offset."""
         number = partition.topic_partition.partition
         wanted = FetchPartition(partition=number, fetch_offset=offset, partition_max_bytes=max_bytes)
-        request = FetchRequest(topics=[FetchTopic(topic_id=partition.topic_id, partitions=[wanted])])
+        request = FetchRequest(
+            isolation_level=isolation, topics=[FetchTopic(topic_id=partition.topic_id, partitions=[wanted])]
+        )
         response = await self._call(self._leader(partition), request)
-        return b"".join(one.records or b"" for topic in response.responses for one in topic.partitions)
+        found = next((one for topic in response.responses for one in topic.partitions if not one.error_code), None)
+        if found is None:
+            raise LeaderNotAvailable
+        aborted = [(one.producer_id, one.first_offset) for one in found.aborted_transactions or ()]
+        return bytes(found.records or b""), aborted, found.last_stable_offset
 
     async def _list(self, node_id: int, topic: str, timestamp: int) -> dict[int, int]:
         wanted = [

@@ -286,7 +286,7 @@ def decode(
     """
     limit = high_watermark
     aborted: Aborted | None = None
-    if isolation_level == IsolationLevel.READ_COMMITTED:
+    if IsolationLevel(isolation_level) is IsolationLevel.READ_COMMITTED:
         aborted = Aborted(aborted_transactions)
         if last_stable_offset is not None:
             limit = min(limit, last_stable_offset)

@@ -21,9 +21,11 @@ from ottla.cli.common.output import (
     report_changes,
     run,
     say,
+    warn,
 )
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STREAMS, GroupDescription, MemberDescription, PartitionLag
+from ottla.client.admin.lag import total_lag
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -120,6 +122,9 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
         else:
             for group in known:
                 _print_described(group, rows[group.group_id])
+        for name, partitions in rows.items():
+            if unavailable := [str(row.partition) for row in partitions if not row.is_available]:
+                warn(f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}")
         return failed_rows(found.items())
 
     run(work())
@@ -139,7 +144,7 @@ def _described_json(group: GroupDescription, rows: Sequence[PartitionLag]) -> di
     owners = _owners(group)
     described = _group_json(group)
     described["members"] = len(group.members)
-    described["lag"] = _total_lag(rows)
+    described["lag"] = total_lag(rows)
     described["partitions"] = [
         {
             "topic": row.partition.topic,
@@ -156,12 +161,6 @@ def _described_json(group: GroupDescription, rows: Sequence[PartitionLag]) -> di
     return described
 
 
-def _total_lag(rows: Sequence[PartitionLag]) -> int | None:
-    """Sum the known lags. Without committed offsets the lag is unknown, not 0."""
-    known = [row.lag for row in rows if row.lag is not None]
-    return sum(known) if known else None
-
-
 def _group_json(group: GroupDescription) -> dict[str, object]:
     return {
         "group": group.group_id,
@@ -176,7 +175,7 @@ def _group_json(group: GroupDescription) -> dict[str, object]:
 
 def _print_described(group: GroupDescription, rows: Sequence[PartitionLag]) -> None:
     owners = _owners(group)
-    lag = _total_lag(rows)
+    lag = total_lag(rows)
     print_line(
         f"{group.group_id}  {group.group_type}  {group.state}  {count_text(len(group.members), 'member')}"
         f"  lag {UNKNOWN if lag is None else lag}"

@@ -72,7 +72,7 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
         say_error(describe_os_error(error))
     except ValueError as error:
         code = USAGE_ERROR
-        say_error(_describe_invalid(error))
+        say_error(describe_invalid(error))
     sys.exit(code)
 
 
@@ -117,7 +117,7 @@ def describe_error(error: KafkaError) -> str:
     return f"{text} [{error.name}]"
 
 
-def _describe_invalid(error: ValueError) -> str:
+def describe_invalid(error: ValueError) -> str:
     """Describe an invalid argument or setting. Any other `ValueError` is a bug and is raised again."""
     from ottla.config.values import ConfigError
     from ottla.protocol.primitives import EncodeError

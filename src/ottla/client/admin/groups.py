@@ -8,13 +8,12 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
-from ottla.client.admin.share_groups import ShareGroups, ShareOffset
+from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed, with_metadata
-from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.validation import (
     checked_arguments,
 )
@@ -24,7 +23,7 @@ from ottla.errors import (
     UnsupportedVersion,
     error_for_code,
 )
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import decode_versioned
@@ -51,6 +50,8 @@ from ottla.protocol.messages.offset_delete import (
     OffsetDeleteResponse,
 )
 from ottla.protocol.primitives import DecodeError
+
+__all__ = ["GroupDescription", "GroupListing", "Groups", "MemberDescription", "PartitionLag"]
 
 CONSUMER_PROTOCOL: Final = "consumer"
 DEAD: Final = "Dead"
@@ -99,17 +100,6 @@ class GroupDescription:
     members: Sequence[MemberDescription]
     group_epoch: int | None = None
     assignment_epoch: int | None = None
-
-
-class PartitionLag(NamedTuple):
-    """A group's progress in one partition. `lag` is never negative, and None without a committed offset."""
-
-    partition: TopicPartition
-    committed: int | None
-    beginning: int | None
-    high_watermark: int | None
-    lag: int | None
-    metadata: str = ""
 
 
 @checked_arguments
@@ -335,56 +325,26 @@ class Groups:
             partitions: Partitions to include even without a committed offset.
 
         Returns:
-            One entry per partition, sorted.
+            One entry per partition, sorted, including unavailable partitions. `total_lag` adds them up.
 
         Raises:
             KafkaError: The committed offsets could not be fetched.
         """
-        committed = await self.committed(group_id)
-        shared: dict[TopicPartition, ShareOffset] = {}
-        if not committed:
-            with suppress(GroupIdNotFound, UnsupportedVersion):
-                shared = await ShareGroups(self._cluster).offsets(group_id)
-        committed |= {key: OffsetAndMetadata(start) for key, (start, _) in shared.items() if start is not None}
-        requested = sorted({*committed, *shared, *partitions})
-        beginnings, ends = (
-            await self._offsets_at(requested, EARLIEST_TIMESTAMP),
-            await self._offsets_at(requested, LATEST_TIMESTAMP),
-        )
-        rows = [_lag(partition, committed.get(partition), beginnings, ends) for partition in requested]
-        return [_without_finished(row, shared.get(row.partition)) for row in rows]
+        return await measure_group(self._cluster, group_id, list(partitions))
 
-    async def _offsets_at(self, partitions: Sequence[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
-        await self._cluster.load_topics(partition.topic for partition in partitions)
-        available = [partition for partition in partitions if self._cluster.leader_of(partition) is not None]
-        results = await list_offsets(self._cluster, dict.fromkeys(available, timestamp_ms))
-        return {
-            partition: result.offset for partition, result in results.items() if isinstance(result, OffsetAndTimestamp)
-        }
+    async def list_lags(self, *, topic: str | None = None) -> list[GroupLag]:
+        """Measure the lag of all groups as `lag` does, in a few requests.
 
+        Args:
+            topic: Only this topic's partitions, and only groups that have an offset in it or an error.
 
-def _lag(
-    partition: TopicPartition,
-    committed: OffsetAndMetadata | None,
-    beginnings: Mapping[TopicPartition, int],
-    ends: Mapping[TopicPartition, int],
-) -> PartitionLag:
-    beginning, end = beginnings.get(partition), ends.get(partition)
-    lag = None if committed is None or end is None else max(0, end - max(committed.offset, beginning or 0))
-    return PartitionLag(
-        partition,
-        None if committed is None else committed.offset,
-        beginning,
-        end,
-        lag,
-        "" if committed is None else committed.metadata,
-    )
+        Returns:
+            The groups, sorted by id.
 
-
-def _without_finished(row: PartitionLag, shared: ShareOffset | None) -> PartitionLag:
-    if shared is None or shared.lag is None or row.lag is None:
-        return row
-    return row._replace(lag=min(row.lag, shared.lag))
+        Raises:
+            KafkaError: The groups could not be listed.
+        """
+        return await measure_groups(self._cluster, topic)
 
 
 def _described_share(group: share_group_describe.DescribedGroup) -> GroupDescription:

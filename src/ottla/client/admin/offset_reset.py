@@ -17,7 +17,7 @@ EMPTY: Final = "Empty"
 
 
 class ResetRefused(Exception):
-    """The group has members, or the target does not apply to it."""
+    """The group has members, a partition is unavailable, or the target does not apply to it."""
 
 
 class TopicRequired(ResetRefused):
@@ -106,17 +106,13 @@ def _check_is_idle(group: GroupDescription | None) -> None:
 async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: Sequence[int]) -> Sequence[PartitionLag]:
     """Return the partitions to reset: the selected ones, or all with a committed offset.
 
-    Raises `ResetRefused` for an unknown partition or an empty selection.
+    Raises `ResetRefused` for an unknown or unavailable partition, or an empty selection.
     """
     wanted: list[TopicPartition] = []
     for topic in topics:
         info = await admin.describe_topic(topic)
         wanted += [TopicPartition(topic, row.partition) for row in info.partitions]
-    rows = [
-        row
-        for row in await admin.groups.lag(name, wanted)
-        if row.high_watermark is not None and (not topics or row.partition.topic in topics)
-    ]
+    rows = [row for row in await admin.groups.lag(name, wanted) if not topics or row.partition.topic in topics]
     if not rows:
         raise TopicRequired(f"group {name!r} has no committed offsets; specify a topic")
     missing = set(partitions) - {row.partition.partition for row in rows}
@@ -124,7 +120,12 @@ async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: S
         raise ResetRefused(
             f"there is no partition {min(missing)} in {' or '.join(sorted({r.partition.topic for r in rows}))}"
         )
-    return [row for row in rows if not partitions or row.partition.partition in partitions]
+    rows = [row for row in rows if not partitions or row.partition.partition in partitions]
+    if unavailable := [str(row.partition) for row in rows if not row.is_available]:
+        raise ResetRefused(
+            f"unavailable partitions: {', '.join(unavailable)}; nothing was reset, so retry or select the others"
+        )
+    return rows
 
 
 async def _offsets_at_time(

@@ -35,7 +35,7 @@ class ShareGroups:
         self._cluster = cluster
 
     async def offsets(self, group_id: str) -> dict[TopicPartition, ShareOffset]:
-        """Fetch a share group's start offsets and lag.
+        """Fetch a share group's start offsets and its coordinator's lag. `Groups.lag` also discounts deleted records.
 
         Args:
             group_id: The group. An unknown group has no offsets.

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.errors import NotAssigned
+from ottla.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, TopicPartition
 
 
@@ -106,7 +107,7 @@ class PartitionState:
         """
         if not self.has_position or self.high_watermark < 0:
             return None
-        return max(0, self.high_watermark - max(self.position, self.log_start_offset))
+        return partition_lag(self.position, self.log_start_offset, self.high_watermark)
 
 
 class Subscription:

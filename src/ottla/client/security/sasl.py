@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from ottla.client.connection import Connection
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.validation import check_fields
 from ottla.errors import IllegalSaslState, KafkaError, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
@@ -23,6 +24,9 @@ class SaslPlain:
 
     username: str
     password: str = field(repr=False)
+
+    def __post_init__(self) -> None:
+        check_fields(self)
 
     async def __call__(self, connection: Connection) -> None:
         await _handshake(connection, "PLAIN")
@@ -46,6 +50,7 @@ class SaslScram:
     is_delegation_token: bool = False
 
     def __post_init__(self) -> None:
+        check_fields(self)
         if self.mechanism not in HASHES:
             raise ValueError(f"mechanism must be {' or '.join(HASHES)}")
 
@@ -68,6 +73,9 @@ class SaslOAuthBearer:
 
     token: Callable[[], str | Awaitable[str]] = field(repr=False)
     extensions: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    def __post_init__(self) -> None:
+        check_fields(self)
 
     async def __call__(self, connection: Connection) -> None:
         message = oauthbearer.client_message(await self._current_token(connection), self.extensions)

@@ -52,6 +52,7 @@ class BlockingGroups(_Operations[Groups]):
     commit = blocking(Groups.commit)
     delete_offsets = blocking(Groups.delete_offsets)
     lag = blocking(Groups.lag)
+    list_lags = blocking(Groups.list_lags)
 
 
 class BlockingQuorum(_Operations[Quorum]):

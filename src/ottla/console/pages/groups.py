@@ -8,11 +8,12 @@ from starlette.responses import Response
 
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.client.admin.lag import total_lag
 from ottla.client.admin.offset_reset import Change, ResetRefused, ResetTarget, apply_reset, plan_reset
 from ottla.console.forms import Field, Form, run_form
 from ottla.console.problems import Rejected, explain, raise_first
-from ottla.console.queries.lag import list_groups, measure_lag, time_lags
-from ottla.console.queries.partitions import all_topics, total
+from ottla.console.queries.lag import list_groups, time_lags
+from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import UnknownTopicOrPartition
@@ -23,7 +24,6 @@ from ottla.times import InvalidTime, parse_time
 async def index(visit: Visit) -> Response:
     await all_topics(visit.admin)
     groups = search(visit, await list_groups(visit.admin), lambda group: group.name)
-    await measure_lag(visit.admin, groups)
     return visit.render("groups.html", table=paginate(visit, groups, "name", "type", "state", "lag"))
 
 
@@ -44,13 +44,13 @@ async def offsets(visit: Visit) -> Response:
             owners[partition].append(member.client_id or member.member_id)
     rows = await visit.admin.groups.lag(group.group_id, owners)
     table = paginate(visit, rows, "partition", "lag")
-    lags = [row.lag for row in rows if row.committed is not None]
     return visit.render(
         "offsets.html",
         group=group,
         table=table,
         owners=owners,
-        lag=total(lags) if lags else None,
+        lag=total_lag(rows),
+        unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
     )
 

@@ -24,7 +24,7 @@ async def show(visit: Visit) -> Response:
         partitions=len(partitions),
         offline=sum(partition.leader < 0 for partition in partitions),
         under_replicated=sum(len(partition.isr) < len(partition.replicas) for partition in partitions),
-        unknown_lag=sum(group.lag is None and bool(group.committed or group.error) for group in activity.groups),
+        unknown_lag=sum(group.lag is None and bool(group.topics or group.error) for group in activity.groups),
         throughput=line_chart(activity.throughput),
         lag=line_chart(activity.lag),
         rates=rates,

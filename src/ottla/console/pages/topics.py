@@ -21,7 +21,7 @@ from ottla.config.setting import Scope
 from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Field, Form, parse_pairs, run_form
 from ottla.console.problems import Rejected
-from ottla.console.queries.lag import list_groups, measure_lag
+from ottla.console.queries.lag import list_groups
 from ottla.console.queries.partitions import all_topics, describe_partitions, total
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
@@ -82,10 +82,7 @@ async def partitions(visit: Visit) -> Response:
 
 async def consumers(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
-    groups = [group for group in await list_groups(visit.admin) if topic.name in group.topics]
-    for group in groups:
-        group.committed = {key: offset for key, offset in group.committed.items() if key.topic == topic.name}
-    await measure_lag(visit.admin, groups)
+    groups = await list_groups(visit.admin, topic.name)
     return visit.render("consumers.html", topic=topic, table=paginate(visit, groups, "name", "type", "state", "lag"))
 
 

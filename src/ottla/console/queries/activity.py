@@ -9,8 +9,9 @@ from typing import Final
 from ottla.client.admin.admin import Admin
 from ottla.client.metadata import TopicInfo
 from ottla.clock import Clock
-from ottla.console.queries.lag import GroupRow, list_groups, measure_lag
-from ottla.console.queries.partitions import Offsets, all_topics, partitions_of
+from ottla.console.queries.lag import GroupRow, list_groups
+from ottla.console.queries.partitions import Offsets, all_topics, offsets_at, partitions_of
+from ottla.model import LATEST_TIMESTAMP
 
 HISTORY_MS: Final = 15 * 60_000
 MIN_INTERVAL_MS: Final = 900
@@ -38,7 +39,7 @@ class Activity:
                 return
             topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
             groups = await list_groups(self._admin)
-            ends = await measure_lag(self._admin, groups, partitions_of(topics))
+            ends = await offsets_at(self._admin, partitions_of(topics), LATEST_TIMESTAMP)
             self.topics, self.groups = topics, groups
             self._record(ends, self._clock.wall_ms())
 

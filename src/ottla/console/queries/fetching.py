@@ -31,9 +31,13 @@ Ranges = Mapping[TopicPartition, range]
 
 
 async def read_ranges(
-    cluster: Cluster, ranges: Ranges, isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
+    cluster: Cluster,
+    ranges: Ranges,
+    isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+    *,
+    first_only: bool = False,
 ) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
-    """Yield non-empty runs of each partition's records in offset order. Raises `KafkaError`."""
+    """Yield non-empty runs of each partition's records in offset order, or only its first. Raises `KafkaError`."""
     pending = {partition: offsets for partition, offsets in ranges.items() if offsets}
     empty_fetches = 0
     while pending:
@@ -46,8 +50,11 @@ async def read_ranges(
             reader = _reader(row, wanted, isolation)
             for records in _runs(partition, reader, wanted):
                 yield partition, records
-            if rest := range(reader.next_fetch_offset, min(wanted.stop, row.high_watermark)):
-                pending[partition] = rest
+                if first_only:
+                    break
+            else:
+                if rest := range(reader.next_fetch_offset, min(wanted.stop, row.high_watermark)):
+                    pending[partition] = rest
             await asyncio.sleep(0)
         empty_fetches = empty_fetches + 1 if pending == before else 0
         if empty_fetches == MAX_EMPTY_FETCHES:

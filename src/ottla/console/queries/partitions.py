@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from ottla.client.admin.admin import Admin
+from ottla.client.list_offsets import PARTITIONS_PER_REQUEST, available_offsets
 from ottla.client.metadata import PartitionInfo, TopicInfo
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
-
-PARTITIONS_PER_REQUEST: Final = 1000
 
 T = TypeVar("T")
 Offsets = dict[TopicPartition, int]
@@ -55,11 +54,7 @@ async def all_topics(admin: Admin) -> list[TopicInfo]:
 
 async def offsets_at(admin: Admin, partitions: Iterable[TopicPartition], timestamp_ms: int) -> Offsets:
     """Look up offsets, omitting unavailable partitions. Their metadata must be loaded."""
-    found: Offsets = {}
-    for chunk in chunks([partition for partition in partitions if admin.cluster.leader_of(partition) is not None]):
-        results = await admin.list_offsets(dict.fromkeys(chunk, timestamp_ms))
-        found |= {key: result.offset for key, result in results.items() if not isinstance(result, KafkaError)}
-    return found
+    return await available_offsets(admin.cluster, partitions, timestamp_ms)
 
 
 async def describe_partitions(admin: Admin, topics: Sequence[TopicInfo]) -> list[PartitionRow]:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -30,6 +31,8 @@ from ottla.errors import (
 from ottla.model import TopicPartition
 
 POLL_MS: Final = 500
+MARKER_POLL_MS: Final = 10
+"""A poll does not return when it skips markers, so the wait for them uses short ones."""
 
 _REBALANCE_ERRORS: Final = (
     FencedMemberEpoch,
@@ -104,6 +107,29 @@ class GroupReader(RebalanceListener):
             if time.monotonic() - committed_at >= self._group.auto_commit_interval_ms / 1000:
                 await self._try_commit()
                 committed_at = time.monotonic()
+        if self._group.enable_auto_commit:
+            with suppress(KafkaError):  # about records that were not requested
+                await self._skip_trailing_markers()
+
+    async def _skip_trailing_markers(self) -> None:
+        """Read on to each partition's next record or end, so that markers and aborted records do not remain as lag."""
+        deadline = time.monotonic() + POLL_MS / 1000
+        while time.monotonic() < deadline and (behind := list(filter(self._consumer.lag, self._drained()))):
+            self._consumer.pause()
+            self._consumer.resume(behind)
+            if batch := await self._consumer.next_batch(MARKER_POLL_MS):
+                self._received.append(batch)
+
+    def _drained(self) -> list[TopicPartition]:
+        """Return the assigned partitions of which every received record has been written."""
+        unwritten = {batch.partition for batch in self._received}
+        if self._pending is not None:
+            unwritten.add(self._pending.partition)
+        return [partition for partition in self._consumer.assignment if partition not in unwritten]
+
+    def _advance(self, partition: TopicPartition, position: int | None) -> None:
+        if position is not None and self._positions.get(partition) != position:
+            self._uncommitted[partition] = self._positions[partition] = position
 
     async def _poll(self) -> None:
         if self._pending is None and not self._received:
@@ -120,21 +146,27 @@ class GroupReader(RebalanceListener):
 
     async def _print(self) -> None:
         if self._pending is None and self._received:
-            batch = self._received.popleft()
+            batch = self._received[0]  # it stays there, and out of commits, if formatting fails
             records = batch.records[: None if self._limit is None else self._limit - self._printer.count]
-            next_offset = batch.next_offset if len(records) == len(batch.records) else records[-1].offset + 1
+            rest = batch.records[len(records) :]
+            next_offset = records[-1].offset + 1 if rest else batch.next_offset
             self._pending = PendingBatch(batch.partition, records, next_offset, self._write)
+            self._received.popleft()
+            if rest:
+                self._received.appendleft(replace(batch, records=rest))
         if (pending := self._pending) is None:
             return
         try:
             await self._printer.write_some(pending)
         finally:
-            if self._pending is pending and self._positions.get(pending.partition) != pending.position:
-                self._uncommitted[pending.partition] = self._positions[pending.partition] = pending.position
+            if self._pending is pending:
+                self._advance(pending.partition, pending.position)
             if pending.is_done:
                 self._pending = None
 
     async def _commit(self) -> None:
+        for partition in self._drained():
+            self._advance(partition, self._consumer.known_position(partition))
         offsets = dict(self._uncommitted)
         if offsets and self._group.enable_auto_commit:
             await self._consumer.commit(offsets)

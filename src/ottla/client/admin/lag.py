@@ -1,0 +1,194 @@
+"""Measures the lag of one group, or of many groups in a few requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from ottla.client.admin.controller import call_all_brokers
+from ottla.client.admin.share_groups import ShareGroups
+from ottla.client.cluster import Cluster
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
+from ottla.client.list_offsets import available_offsets
+from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
+from ottla.lag import partition_lag, sum_lags
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
+from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
+
+GROUPS_PER_REQUEST: Final = 50
+
+
+class PartitionLag(NamedTuple):
+    """A group's progress in one partition. `lag` is None without a commit or if the partition is unavailable."""
+
+    partition: TopicPartition
+    committed: int | None
+    beginning: int | None
+    high_watermark: int | None
+    lag: int | None
+    metadata: str = ""
+
+    @property
+    def is_available(self) -> bool:
+        """Whether the partition's leader reported its offsets."""
+        return self.beginning is not None and self.high_watermark is not None
+
+
+@dataclass(frozen=True, slots=True)
+class GroupLag:
+    """A group's progress in the partitions where it has an offset, or the `error` from fetching its offsets."""
+
+    group_id: str
+    group_type: str
+    state: str
+    partitions: Sequence[PartitionLag]
+    error: KafkaError | None = None
+
+    @property
+    def lag(self) -> int | None:
+        """The result of `total_lag` for `partitions`."""
+        return total_lag(self.partitions)
+
+    @property
+    def topics(self) -> list[str]:
+        """The topics of `partitions`, sorted."""
+        return sorted({row.partition.topic for row in self.partitions})
+
+
+def total_lag(partitions: Iterable[PartitionLag]) -> int | None:
+    """Add up a group's lag.
+
+    Args:
+        partitions: The result of `Groups.lag`.
+
+    Returns:
+        The sum over partitions with a committed offset, or None if there are none or one of them is unavailable.
+    """
+    return sum_lags(row.lag for row in partitions if row.committed is not None)
+
+
+class _Position(NamedTuple):
+    offset: int | None = None
+    metadata: str = ""
+    unfinished: int | None = None
+
+
+_Positions = dict[TopicPartition, _Position]
+
+
+class _LogBounds(NamedTuple):
+    """The log start offsets and high watermarks of available partitions, and the topics that no longer exist."""
+
+    starts: Mapping[TopicPartition, int]
+    ends: Mapping[TopicPartition, int]
+    deleted: set[str]
+
+    @classmethod
+    async def fetch(cls, cluster: Cluster, partitions: set[TopicPartition]) -> _LogBounds:
+        topics = {partition.topic for partition in partitions}
+        if any(cluster.leader_of(partition) is None for partition in partitions):
+            cluster.update(await cluster.ask_metadata(sorted(topics)))
+        starts = await available_offsets(cluster, partitions, EARLIEST_TIMESTAMP)
+        ends = await available_offsets(cluster, starts, LATEST_TIMESTAMP)
+        deleted = {name for name in topics if isinstance(cluster.topic_errors.get(name), UnknownTopicOrPartition)}
+        return cls(starts, ends, deleted)
+
+    def measure(self, positions: _Positions, also: Iterable[TopicPartition] = ()) -> list[PartitionLag]:
+        rows = []
+        for partition in sorted({*also, *(key for key in positions if key.topic not in self.deleted)}):
+            offset, metadata, unfinished = positions.get(partition) or _Position()
+            start, end, lag = self.starts.get(partition), self.ends.get(partition), None
+            if offset is not None and start is not None and end is not None:
+                lag = partition_lag(offset, start, end, unfinished)
+            rows.append(PartitionLag(partition, offset, start, end, lag, metadata))
+        return rows
+
+
+async def measure_group(cluster: Cluster, group_id: str, also: Sequence[TopicPartition]) -> list[PartitionLag]:
+    """Implement `Groups.lag`."""
+    positions = await _committed_positions(cluster, group_id)
+    if not positions:
+        with suppress(GroupIdNotFound, UnsupportedVersion):
+            positions = await _share_positions(cluster, group_id)
+    return (await _LogBounds.fetch(cluster, {*positions, *also})).measure(positions, also)
+
+
+async def measure_groups(cluster: Cluster, topic: str | None) -> list[GroupLag]:
+    """Implement `Groups.list_lags`."""
+    responses = await call_all_brokers(cluster, ApiKey.LIST_GROUPS, ListGroupsRequest(), ListGroupsResponse)
+    listed = {group.group_id: group for response in responses.values() for group in response.groups}
+    results: dict[str, _Positions | KafkaError] = {}
+    for node_id, response in responses.items():
+        for start in range(0, len(response.groups), GROUPS_PER_REQUEST):
+            results |= await _positions_of(cluster, node_id, response.groups[start : start + GROUPS_PER_REQUEST])
+    errors = {name: result for name, result in results.items() if isinstance(result, KafkaError)}
+    positions = {
+        name: {key: one for key, one in result.items() if one.offset is not None and topic in (None, key.topic)}
+        for name, result in results.items()
+        if not isinstance(result, KafkaError)
+    }
+    bounds = await _LogBounds.fetch(cluster, {key for group in positions.values() for key in group})
+    return [
+        GroupLag(name, _type_of(group), group.group_state, bounds.measure(positions.get(name, {})), errors.get(name))
+        for name, group in sorted(listed.items())
+        if topic is None or name in errors or positions[name]
+    ]
+
+
+def _type_of(group: ListedGroup) -> str:
+    return group.group_type.lower() or "classic"
+
+
+async def _positions_of(
+    cluster: Cluster, node_id: int, groups: Sequence[ListedGroup]
+) -> dict[str, _Positions | KafkaError]:
+    """Try one request for all groups of a coordinator, then fetch the remaining ones singly, with retries."""
+    is_share = {group.group_id: _type_of(group) == "share" for group in groups}
+    results: dict[str, _Positions | KafkaError] = {}
+
+    async def fetch(name: str) -> None:
+        try:
+            results[name] = await (_share_positions if is_share[name] else _committed_positions)(cluster, name)
+        except KafkaError as error:
+            results[name] = error
+
+    with suppress(KafkaError):
+        results |= await _batched_positions(cluster, node_id, [name for name in is_share if not is_share[name]])
+    await asyncio.gather(*map(fetch, is_share.keys() - results.keys()))
+    return results
+
+
+async def _batched_positions(cluster: Cluster, node_id: int, names: Sequence[str]) -> dict[str, _Positions]:
+    connection = await cluster.connection_to(node_id)
+    version = connection.version_for(ApiKey.OFFSET_FETCH, TOPIC_IDS_FROM - 1)
+    if version < BATCHED_GROUPS_FROM or not names:
+        return {}
+    request = OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=name, topics=None) for name in names])
+    response = await connection.send(ApiKey.OFFSET_FETCH, request, version)
+    assert isinstance(response, OffsetFetchResponse)
+    return {
+        group.group_id: {
+            TopicPartition(topic.name, row.partition_index): _Position(row.committed_offset, row.metadata or "")
+            for topic in group.topics
+            for row in topic.partitions
+            if row.committed_offset >= 0
+        }
+        for group in response.groups
+        if not group.error_code and not any(row.error_code for topic in group.topics for row in topic.partitions)
+    }
+
+
+async def _committed_positions(cluster: Cluster, group_id: str) -> _Positions:
+    committed = await fetch_committed(CoordinatorLink(cluster, group_id), None, require_stable=False)
+    return {partition: _Position(one.offset, one.metadata) for partition, one in committed.items()}
+
+
+async def _share_positions(cluster: Cluster, group_id: str) -> _Positions:
+    offsets = await ShareGroups(cluster).offsets(group_id)
+    return {partition: _Position(one.start_offset, unfinished=one.lag) for partition, one in offsets.items()}

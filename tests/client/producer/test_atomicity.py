@@ -1,0 +1,95 @@
+"""A transaction commits whole or not at all, also when sends fail early or calls are cancelled."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from ottla.client import Producer, ProducerSettings
+from ottla.errors import InvalidTopicException, MessageTooLarge, TransactionAbortable, UnknownTopicOrPartition
+from tests.support.polling import until, wait_until
+
+
+@pytest.fixture
+def committed(ottla_broker):
+    """Run a scenario and one more transaction, and return the values that the scenario committed."""
+
+    async def produce(scenario):
+        async with Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="bank")) as producer:
+            await scenario(producer)
+            async with producer.transaction():
+                await producer.send("ledger", b"next")
+
+    def values():
+        return [record.value for record in ottla_broker.records("ledger")]
+
+    def run(scenario):
+        ottla_broker.create_topic("ledger")
+        asyncio.run(produce(scenario))
+        wait_until(lambda: b"next" in values())
+        return values()[:-1]
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("mistake", "error"),
+    [
+        ({"value": bytes(2_000_000)}, MessageTooLarge),
+        ({"partition": 7}, UnknownTopicOrPartition),
+        ({"topic": "no spaces"}, InvalidTopicException),
+    ],
+)
+def test_a_refused_send_prevents_the_commit(committed, mistake, error):
+    async def scenario(producer):
+        await producer.begin_transaction()
+        await producer.send_and_wait("ledger", b"debit")
+        with suppress(error):
+            await producer.send(**{"topic": "ledger", "value": b"credit"} | mistake)
+        with pytest.raises(error):
+            await producer.commit_transaction()
+        await producer.abort_transaction()
+
+    assert committed(scenario) == []
+
+
+def test_a_cancelled_send_prevents_the_commit(committed):
+    async def scenario(producer):
+        await producer.begin_transaction()
+        await producer.send("ledger", b"debit")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await producer.send("other", b"credit")
+        with pytest.raises(TransactionAbortable):
+            await producer.commit_transaction()
+        await producer.abort_transaction()
+
+    assert committed(scenario) == []
+
+
+def test_a_commit_includes_a_send_that_is_waiting_for_metadata(committed):
+    async def scenario(producer):
+        async with producer.transaction():
+            send = asyncio.create_task(producer.send("ledger", b"credit"))
+        await send
+
+    assert committed(scenario) == [b"credit"]
+
+
+@pytest.mark.parametrize(
+    ("api", "is_repeated", "expected"),
+    [("Produce", False, []), ("Produce", True, [b"a"]), ("EndTxn", False, [b"a"]), ("EndTxn", True, [b"a"])],
+)
+def test_a_cancelled_commit_does_not_block_the_producer(ottla_broker, committed, api, is_repeated, expected):
+    async def scenario(producer):
+        fault = ottla_broker.faults.delay(api, 0.5, times=1)
+        await producer.begin_transaction()
+        await producer.send("ledger", b"a")
+        commit = asyncio.create_task(producer.commit_transaction())
+        await until(lambda: fault.hits)
+        assert commit.cancel()
+        await asyncio.wait([commit])
+        if is_repeated:
+            await producer.commit_transaction()
+
+    assert committed(scenario) == expected
