@@ -6,6 +6,7 @@ from collections.abc import Generator
 from typing import TypeVar
 
 from ottla.broker.runtime.time_slices import SLICE_SECONDS
+from ottla.errors import KafkaError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 
 T = TypeVar("T")
@@ -35,3 +36,18 @@ def finish(steps: Generator[None, None, T], on_wait=None) -> tuple[T, int]:
             result: T = end.value
             return result, yields
         yields += 1
+
+
+def start(steps, done, failed=None) -> None:
+    """Run steps now and after each wait. Their `KafkaError` goes to `failed`, or is raised without one."""
+    try:
+        while (subscribe := next(steps)) is None:
+            pass
+    except StopIteration as end:
+        done(end.value)
+    except KafkaError as error:
+        if failed is None:
+            raise
+        failed(error)
+    else:
+        subscribe(lambda: start(steps, done, failed))

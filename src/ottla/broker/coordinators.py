@@ -13,7 +13,7 @@ from ottla.broker.leadership import Leadership
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import wait_for
+from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.engine import (
     CoordinatorStore,
     Shard,
@@ -117,11 +117,9 @@ class Coordinators:
     def allocate_producer_id(self) -> Steps[int]:
         """Return an unused producer id once its block is durable. Raises `KafkaStorageError`."""
         try:
-            committed = yield from self._metadata.next_producer_id()
+            return (yield from durably(self._metadata.next_producer_id()))
         except RequestTimedOut as error:  # Kafka's error while it waits for a block, which every client retries
             raise CoordinatorLoadInProgress from error
-        yield from wait_for(committed.ticket)
-        return committed.result
 
     def create_topic(self, name: str) -> Steps[None]:
         """Create one of `COORDINATOR_TOPICS` unless it exists, and wait until that is durable."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
+from ottla.broker.groups.classic.requests import LeavingMember
 from ottla.broker.groups.group import Group, GroupType
 from ottla.broker.groups.share.group import ShareGroup
 from ottla.broker.runtime.share_state import ShareKey, ShareState
@@ -95,9 +95,7 @@ def expel(broker: Broker, group_id: str, member_id: str | None, client_id: str |
     ]
     if not chosen:
         raise UnknownMemberId(f"no member of group {group_id!r} matches; its member and client ids are {members}")
-    outcomes: Promise[list[LeaveOutcome]] = Promise()
-    broker.groups.leave(group_id, [LeavingMember(member, None) for member in chosen], outcomes.resolve)
-    for outcome in (yield from outcomes.wait()):
+    for outcome in (yield from broker.groups.leave(group_id, [LeavingMember(member, None) for member in chosen])):
         if outcome.error is not None:
             raise outcome.error
     return chosen

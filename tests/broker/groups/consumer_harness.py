@@ -29,6 +29,7 @@ from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
 from tests.broker.groups.harness import Bench, MemoryShards, shard_services
 from tests.broker.metadata.harness import LEVEL, NODE_ID, state_of, topic_id
+from tests.support.turns import start
 
 SETTINGS = {
     "group.consumer.assignment.interval.ms": "0",
@@ -176,7 +177,7 @@ class Consumer:
             "brings_own_id": self.brings_own_id,
             **said,
         }
-        self.bench.coordinator.consumer_heartbeat(Heartbeat(**said), self._answered)  # type: ignore[arg-type]
+        start(self.bench.coordinator.consumer_heartbeat(Heartbeat(**said)), self._answered, self._answered)  # type: ignore[arg-type]
         return self
 
     def _answered(self, outcome: HeartbeatOutcome | KafkaError) -> None:

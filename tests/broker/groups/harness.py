@@ -32,6 +32,7 @@ from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscripti
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.broker.metadata.harness import new_ticket, state_of
+from tests.support.turns import start
 
 PARTITIONS = 4
 SETTINGS = {
@@ -173,7 +174,7 @@ class Member:
         """Go; returns what the member hears."""
         outcomes: list[LeaveOutcome] = []
         leaving = [LeavingMember(self.member_id, self.instance_id)]
-        self.bench.coordinator.leave(self.group_id, leaving, outcomes.extend)
+        start(self.bench.coordinator.leave(self.group_id, leaving), outcomes.extend)
         return outcomes[0].error
 
     @property
@@ -255,15 +256,17 @@ class Bench:
     ) -> list[KafkaError | None]:
         """Commit `(topic, partition, offset)`s. Returns what is answered so far, one for each."""
         answers: list[KafkaError | None] = []
-        self.coordinator.commit_offsets(
-            group_id,
-            claim or MemberClaim(),
-            [
-                OffsetToCommit(TopicPartition(topic, partition), offset, -1, metadata, TOPIC_ID)
-                for topic, partition, offset in offsets
-            ],
+        start(
+            self.coordinator.commit_offsets(
+                group_id,
+                claim or MemberClaim(),
+                [
+                    OffsetToCommit(TopicPartition(topic, partition), offset, -1, metadata, TOPIC_ID)
+                    for topic, partition, offset in offsets
+                ],
+                expire_timestamp_ms=expire_timestamp_ms,
+            ),
             answers.extend,
-            expire_timestamp_ms=expire_timestamp_ms,
         )
         return answers
 
@@ -277,5 +280,5 @@ class Bench:
 
     def delete_group(self, group_id: str = "g") -> list[KafkaError | None]:
         answers: list[KafkaError | None] = []
-        self.coordinator.delete_group(group_id, answers.append)
+        start(self.coordinator.delete_group(group_id), answers.append, answers.append)
         return answers

@@ -19,6 +19,7 @@ from ottla.errors import KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, Bench, MemoryShards
+from tests.support.turns import start
 
 LOST = "group-0"
 """Lives in partition 2."""
@@ -71,15 +72,15 @@ ANSWERED: dict[str, Callable[[Bench, list[Any]], object]] = {
     "JoinGroup": lambda bench, answers: answers.append(bench.member(group_id=LOST).join().joined.error),
     "SyncGroup": sync,
     "DeleteGroups": lambda bench, answers: answers.extend(bench.delete_group(LOST)),
-    "ConsumerGroupHeartbeat": lambda bench, answers: bench.coordinator.consumer_heartbeat(
-        first_heartbeat(LOST), answers.append
+    "ConsumerGroupHeartbeat": lambda bench, answers: start(
+        bench.coordinator.consumer_heartbeat(first_heartbeat(LOST)), answers.append, answers.append
     ),
 }
 RAISED: dict[str, Callable[[Bench], object]] = {
     "Heartbeat": lambda bench: bench.coordinator.heartbeat(LOST, "m", None, 1),
-    "LeaveGroup": lambda bench: bench.coordinator.leave(LOST, [LeavingMember("m", None)], print),
+    "LeaveGroup": lambda bench: start(bench.coordinator.leave(LOST, [LeavingMember("m", None)]), print),
     "OffsetCommit": lambda bench: bench.commit(("t", 0, 8), group_id=LOST),
-    "OffsetDelete": lambda bench: bench.coordinator.delete_offsets(LOST, [TopicPartition("t", 0)], print),
+    "OffsetDelete": lambda bench: start(bench.coordinator.delete_offsets(LOST, [TopicPartition("t", 0)]), print),
     "OffsetFetch": lambda bench: bench.coordinator.check_offset_fetch(LOST, MemberClaim()),
     "OffsetFetch of one": lambda bench: bench.coordinator.committed_offset(LOST, TopicPartition("t", 0)),
     "OffsetFetch of all": lambda bench: bench.coordinator.committed_offsets(LOST),

@@ -43,6 +43,7 @@ from ottla.protocol.internal.streams_group_records import (
 from ottla.protocol.schema import Message
 from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, Bench, MemoryShards
+from tests.support.turns import start
 
 GROUP = "g"
 PARTITION = TopicPartition("t", 0)
@@ -165,7 +166,7 @@ def test_offsets_of_a_streams_group_are_not_for_those_who_claim_to_be_members() 
 
 def test_offset_deletion_does_not_apply_to_share_groups():
     with pytest.raises(GroupIdNotFound):
-        bench_with(*SHARE).coordinator.delete_offsets(GROUP, [PARTITION], lambda outcomes: None)
+        start(bench_with(*SHARE).coordinator.delete_offsets(GROUP, [PARTITION]), lambda outcomes: None)
 
 
 @KINDS
@@ -184,7 +185,7 @@ def test_classic_members_are_sent_away(records: Sequence[StateRecord], member_id
 def test_members_of_the_new_protocol_are_sent_away(records: Sequence[StateRecord]) -> None:
     bench = ConsumerBench(bench_with(*records).store)
     answers: list[HeartbeatOutcome | KafkaError] = []
-    bench.coordinator.consumer_heartbeat(first_heartbeat(GROUP), answers.append)
+    start(bench.coordinator.consumer_heartbeat(first_heartbeat(GROUP)), answers.append, answers.append)
     assert [type(answer) for answer in answers] == [GroupIdNotFound]
     for describe in (bench.coordinator.describe_consumer, bench.coordinator.describe_classic):
         with pytest.raises(GroupIdNotFound):

@@ -7,7 +7,13 @@ from collections.abc import Callable
 import pytest
 
 from ottla.broker.groups.group import MemberClaim
-from ottla.broker.groups.offsets import CommittedOffset, CommittedOffsets, offset_record, offset_tombstone
+from ottla.broker.groups.offsets import (
+    CommittedOffset,
+    CommittedOffsets,
+    OffsetToCommit,
+    offset_record,
+    offset_tombstone,
+)
 from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
@@ -23,6 +29,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 from tests.broker.groups.harness import TOPIC_ID, Bench, subscription
+from tests.support.turns import start
 
 MINUTE = 60.0
 CHECK = 600.0
@@ -121,7 +128,7 @@ def test_a_commit_is_answered_when_it_is_durable(bench: Bench) -> None:
     bench.store.is_slow = True
     answers = bench.commit(("t", 0, 1))
     durable: list[KafkaError | None] = []
-    bench.coordinator.when_durable("g", durable.append)
+    start(bench.coordinator.wait_durable("g"), durable.append, durable.append)
     assert (answers, durable) == ([], [])
     assert bench.committed() == {("t", 0): 1}  # decisions see it at once, readers wait
 
@@ -133,10 +140,11 @@ def test_a_commit_is_answered_when_it_is_durable(bench: Bench) -> None:
 def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(bench: Bench) -> None:
     bench.store.is_slow = True
     durable: list[KafkaError | None] = []
-    bench.commit(("t", 0, 1))
-    bench.coordinator.when_durable("g", durable.append)
+    offset = OffsetToCommit(TopicPartition("t", 0), 1, -1, "", TOPIC_ID)
+    start(bench.coordinator.commit_offsets("g", MemberClaim(), [offset]), durable.append, durable.append)
+    start(bench.coordinator.wait_durable("g"), durable.append, durable.append)
     bench.store.settle(KafkaStorageError())
-    assert [type(error) for error in durable] == [NotCoordinator]
+    assert [type(error) for error in durable] == [NotCoordinator] * 2
 
 
 def test_a_commit_that_cannot_be_written_changes_nothing(bench: Bench) -> None:
@@ -151,7 +159,7 @@ def test_a_commit_that_cannot_be_written_changes_nothing(bench: Bench) -> None:
 def delete(bench: Bench, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
     answers: list[KafkaError | None] = []
     asked = [TopicPartition(*partition) for partition in partitions]
-    bench.coordinator.delete_offsets(group_id, asked, answers.extend)
+    start(bench.coordinator.delete_offsets(group_id, asked), answers.extend)
     return answers
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
@@ -28,12 +27,12 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.consumer.classic_members import ClassicMembers
 from ottla.broker.groups.consumer.describe import DescribedConsumerGroup, describe_consumer_group
 from ottla.broker.groups.consumer.group import ConsumerGroup
-from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatReply, check_heartbeat
+from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome, check_heartbeat
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.offset_commits import OffsetCommits
+from ottla.broker.groups.offset_commits import OffsetCommits, Outcomes
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.share.offsets import CreateCalls
@@ -51,7 +50,6 @@ from ottla.errors import (
     InvalidGroupId,
     InvalidSessionTimeout,
     KafkaError,
-    UnknownServerError,
 )
 from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 
@@ -77,7 +75,11 @@ class _Protocols:
 
 
 class GroupCoordinator:
-    """Serves this broker's groups. Never blocks: responses that must wait are delivered by callback."""
+    """Serves this broker's groups.
+
+    Methods that return `Steps` end once their result is durable, or raise `NotCoordinator`. JoinGroup and SyncGroup
+    wait for other members, so they reply by callback.
+    """
 
     def __init__(
         self,
@@ -92,7 +94,6 @@ class GroupCoordinator:
         self._is_read_only = is_read_only
         self._services = services
         self._share_calls = share_calls
-        self._time_slices = runtime.time_slices
         self._settings = GroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
         self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_takeover)
@@ -182,16 +183,16 @@ class GroupCoordinator:
         else:
             protocols.classic_members.heartbeat(group, member_id, group_instance_id, generation_id)
 
-    def leave(
-        self, group_id: str, leaving: Sequence[LeavingMember], reply: Callable[[list[LeaveOutcome]], None]
-    ) -> None:
-        """Handle LeaveGroup. Raises request-level errors; member errors go to `reply`."""
+    def leave(self, group_id: str, leaving: Sequence[LeavingMember]) -> Steps[list[LeaveOutcome]]:
+        """Handle LeaveGroup. Raises request-level errors, and returns those of members."""
         protocols = self._protocols_for_member(group_id)
         group = protocols.consumer.find(group_id)
         if group is None:
-            protocols.classic.leave(group_id, leaving, reply)
+            outcomes = protocols.classic.leave(group_id, leaving)
         else:
-            protocols.classic_members.leave(group, leaving, reply)
+            outcomes = protocols.classic_members.leave(group, leaving)
+        yield from protocols.shard.log.wait_durable()
+        return outcomes
 
     def _check_join(self, request: JoinRequest) -> None:
         """Validate the parts of the request that do not depend on the group."""
@@ -211,16 +212,14 @@ class GroupCoordinator:
 
     # -- members of consumer groups -------------------------------------------------------------------------------
 
-    def consumer_heartbeat(self, beat: Heartbeat, reply: HeartbeatReply) -> None:
-        """Handle ConsumerGroupHeartbeat; `reply` is called once the result is durable."""
-        try:
-            self._settings.check_protocol_is_served(GroupType.CONSUMER, GROUP_VERSION)
-            check_heartbeat(beat, self._settings.assignors)
-            protocols = self.shards.for_key(beat.group_id)
-        except KafkaError as error:
-            reply(error)
-        else:
-            protocols.consumer.heartbeat(beat, reply)
+    def consumer_heartbeat(self, beat: Heartbeat) -> Steps[HeartbeatOutcome]:
+        """Handle ConsumerGroupHeartbeat. Raises the error for the member."""
+        self._settings.check_protocol_is_served(GroupType.CONSUMER, GROUP_VERSION)
+        check_heartbeat(beat, self._settings.assignors)
+        protocols = self.shards.for_key(beat.group_id)
+        outcome = protocols.consumer.heartbeat(beat)
+        yield from protocols.shard.log.wait_durable()
+        return outcome
 
     def describe_consumer(self, group_id: str) -> DescribedConsumerGroup:
         """Describe a consumer group.
@@ -264,19 +263,19 @@ class GroupCoordinator:
         group_id: str,
         claim: MemberClaim,
         offsets: Sequence[OffsetToCommit],
-        reply: Callable[[list[KafkaError | None]], None],
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
         producer: ProducerIdentity | None = None,
-    ) -> None:
-        """Commit offsets; `reply` gets one outcome per offset once they are durable.
-
-        Raises request-level errors, see `OffsetCommits.commit`.
-        """
+    ) -> Steps[Outcomes]:
+        """Commit offsets, which are appended before the first yield. Returns and raises as `OffsetCommits.commit`."""
         if self._is_read_only:
             raise refuse_change()
-        commits = self.shards.for_key(group_id).offset_commits
-        commits.commit(group_id, claim, offsets, reply, expire_timestamp_ms=expire_timestamp_ms, producer=producer)
+        protocols = self.shards.for_key(group_id)
+        outcomes = protocols.offset_commits.commit(
+            group_id, claim, offsets, expire_timestamp_ms=expire_timestamp_ms, producer=producer
+        )
+        yield from protocols.shard.log.wait_durable()
+        return outcomes
 
     def offsets_partition(self, group_id: str) -> TopicPartition:
         """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""
@@ -306,21 +305,18 @@ class GroupCoordinator:
         """Return whether an open transaction has committed an offset for this partition."""
         return self.shards.for_key(group_id).shard.offsets.is_pending(group_id, partition.topic, partition.partition)
 
-    def when_durable(self, group_id: str, done: Callable[[KafkaError | None], None]) -> None:
-        """Call `done` once all records appended to the group's shard so far are durable."""
-        self.shards.for_key(group_id).shard.when_durable(done)
+    def wait_durable(self, group_id: str) -> Steps[None]:
+        """Wait until all records appended to the group's shard so far are durable."""
+        return self.shards.for_key(group_id).shard.log.wait_durable()
 
-    def delete_offsets(
-        self,
-        group_id: str,
-        partitions: Sequence[TopicPartition],
-        reply: Callable[[list[KafkaError | None]], None],
-    ) -> None:
-        """Delete offsets; `reply` gets one outcome per partition. Raises group-level errors."""
+    def delete_offsets(self, group_id: str, partitions: Sequence[TopicPartition]) -> Steps[Outcomes]:
+        """Delete offsets and return one outcome per partition. Raises group-level errors."""
         protocols = self._protocols_for_member(group_id)
         if self._is_read_only:
             raise refuse_change()
-        protocols.offset_commits.delete(self._get(group_id), partitions, reply)
+        outcomes = protocols.offset_commits.delete(self._get(group_id), partitions)
+        yield from protocols.shard.log.wait_durable()
+        return outcomes
 
     # -- groups as a whole ----------------------------------------------------------------------------------------
 
@@ -344,18 +340,16 @@ class GroupCoordinator:
             raise GroupIdNotFound(f"group {group_id} is not a classic group")
         return group
 
-    def delete_group(self, group_id: str, reply: Callable[[KafkaError | None], None]) -> None:
-        """Delete an empty group and its offsets."""
-        try:
-            if self._is_read_only:
-                raise refuse_change()
-            protocols, group = self.shards.for_key(group_id), self._get(group_id)
-            if group.group_type is GroupType.SHARE:
-                self._time_slices.run(protocols.share.delete_group(group_id), reply, partial(_fail, reply))
-            else:
-                protocols.offset_commits.delete_group(group, reply)
-        except KafkaError as error:
-            reply(error)
+    def delete_group(self, group_id: str) -> Steps[None]:
+        """Delete an empty group and its offsets. Raises `GroupIdNotFound` or `NonEmptyGroup`."""
+        if self._is_read_only:
+            raise refuse_change()
+        protocols, group = self.shards.for_key(group_id), self._get(group_id)
+        if group.group_type is GroupType.SHARE:
+            yield from protocols.share.delete_group(group_id)
+        else:
+            protocols.offset_commits.delete_group(group)
+            yield from protocols.shard.log.wait_durable()
 
     def forget_topics(self, topics: Iterable[str]) -> None:
         """Delete all groups' offsets for deleted topics."""
@@ -363,9 +357,3 @@ class GroupCoordinator:
         for protocols in self.shards.loaded():
             protocols.offset_commits.forget_topics(names)
             protocols.shard.log.spawn(protocols.share.forget_deleted_topics())
-
-
-def _fail(reply: Callable[[KafkaError], None], error: Exception) -> None:
-    reply(error if isinstance(error, KafkaError) else UnknownServerError())
-    if not isinstance(error, KafkaError):
-        raise error

@@ -7,7 +7,7 @@ once durable.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -61,12 +61,11 @@ class OffsetCommits:
         group_id: str,
         claim: MemberClaim,
         offsets: Sequence[OffsetToCommit],
-        reply: Callable[[Outcomes], None],
         *,
         expire_timestamp_ms: int = NO_EXPIRY,
         producer: ProducerIdentity | None = None,
-    ) -> None:
-        """Commit offsets, in `producer`'s transaction if given; `reply` gets one outcome per offset.
+    ) -> Outcomes:
+        """Commit offsets, in `producer`'s transaction if given, and return one outcome per offset.
 
         Raises the errors of `Group.check_offset_commit`. A member of an unknown group gets `GroupIdNotFound`, or
         `IllegalGeneration` in request versions that predate KIP-848.
@@ -102,9 +101,9 @@ class OffsetCommits:
             ],
             producer,
         )
-        self._reply_when_durable(outcomes, reply)
+        return outcomes
 
-    def delete(self, group: Group, partitions: Sequence[TopicPartition], reply: Callable[[Outcomes], None]) -> None:
+    def delete(self, group: Group, partitions: Sequence[TopicPartition]) -> Outcomes:
         """Delete offsets, except those of subscribed topics. Raises group-level errors."""
         group.check_offset_delete()
         outcomes: Outcomes = [
@@ -118,15 +117,14 @@ class OffsetCommits:
                 if refusal is None and partition in known
             ]
         )
-        self._reply_when_durable(outcomes, reply)
+        return outcomes
 
-    def delete_group(self, group: Group, reply: Callable[[KafkaError | None], None]) -> None:
+    def delete_group(self, group: Group) -> None:
         """Delete an empty group and its offsets. Raises `NonEmptyGroup` or `NotCoordinator`."""
         group.check_delete()
         partitions = self._shard.offsets.partitions_of(group.group_id)
         tombstones = [offset_tombstone(group.group_id, partition) for partition in partitions]
         self._commit([*tombstones, *group.tombstones()])
-        self._shard.when_durable(reply)
 
     def _commit(self, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None) -> None:
         """Append a request's records. Raises the error to return to the client."""
@@ -137,11 +135,6 @@ class OffsetCommits:
                 self._shard.commit_transactional(records, producer)
         except RecordListTooLarge as error:
             raise InvalidCommitOffsetSize(error.message) from error
-
-    def _reply_when_durable(self, outcomes: Outcomes, reply: Callable[[Outcomes], None]) -> None:
-        self._shard.when_durable(
-            lambda error: reply(outcomes if error is None else [outcome or error for outcome in outcomes])
-        )
 
     # -- cleanup ----------------------------------------------------------------------------------------------------
 

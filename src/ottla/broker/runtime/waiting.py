@@ -1,18 +1,19 @@
 """Waiting inside `Steps`, for a ticket or for a callback.
 
-Other requests run during a wait, so state that was read before it must be read again after it, and views of a
-receive buffer must be copied first. If the result is already available, nothing is yielded.
+Other requests run during a wait. The rules that follow from this are in `docs/design/requests.md`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Timers
 from ottla.engine import Pending, Ticket
+
+TASKS_PER_STEP: Final = 32
 
 T = TypeVar("T")
 
@@ -23,6 +24,36 @@ def wait_for(ticket: Ticket | None) -> Steps[None]:
         if ticket.error is not None:
             raise ticket.error.with_traceback(None)  # a failed log reuses one exception
         yield ticket.on_done
+
+
+def durably(change: Steps[tuple[T, Ticket | None]]) -> Steps[T]:
+    """Make a metadata change and return its result once it is durable. Raises as the change and `wait_for`."""
+    result, ticket = yield from change
+    yield from wait_for(ticket)
+    return result
+
+
+def overlap(tasks: Iterable[Steps[None]]) -> Steps[None]:
+    """Run each task up to its first wait and then finish them in order, so that they share flushes.
+
+    The tasks must handle their own errors, because an exception abandons the others.
+    """
+    waiting: list[tuple[Promise[None], Steps[None]]] = []
+    for number, task in enumerate(tasks, 1):
+        for subscribe in task:
+            if subscribe is not None:
+                resumed: Promise[None] = Promise()
+                subscribe(partial(resumed.resolve, None))
+                waiting.append((resumed, task))
+                break
+            yield
+        if number % TASKS_PER_STEP == 0:
+            yield
+    for number, (resumed, task) in enumerate(waiting, 1):
+        yield from resumed.wait()
+        yield from task
+        if number % TASKS_PER_STEP == 0:
+            yield
 
 
 def when_available(attempt: Callable[[], T]) -> Steps[T]:

@@ -18,7 +18,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.share_state import ARCHIVING
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import wait_for, when_available
+from ottla.broker.runtime.waiting import durably, when_available
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
 from ottla.broker.share.settings import Rules
@@ -97,7 +97,7 @@ class DeadLetters:
             raise InvalidConfig(f"the name of dead letter topic {name!r} must start with {prefix!r}")
         if broker.image.topic(name) is None and broker.config.get("errors.deadletterqueue.auto.create.topics.enable"):
             topic = NewTopic(name, configs=[(TOPIC_SETTING, "true"), ("message.timestamp.type", "CreateTime")])
-            yield from wait_for((yield from broker.metadata.create_topics_in_steps([topic])).ticket)
+            yield from durably(broker.metadata.create_topics_in_steps([topic]))
         partitions = broker.partitions_of(name)
         if not partitions or not partitions[0].config.errors_deadletterqueue_group_enable:
             raise InvalidConfig(f"dead letter topic {name!r} must exist and have {TOPIC_SETTING}=true")

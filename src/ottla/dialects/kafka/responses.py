@@ -2,9 +2,10 @@
 
 * A response, sent after those of earlier requests.
 * None: no response (Produce with acks=0).
-* A `DeferredResponse`, completed later by a callback.
-* `Steps` that end in one of these, for requests large enough to block other connections. The connection handles no
-  other request until the steps end.
+* `Steps` that end in a result, for a request that waits or is large. The connection handles no other request meanwhile.
+* A `DeferredResponse`, completed by a callback, if the wait is pipelined or must be cancelled on disconnect.
+
+See `docs/design/requests.md`.
 """
 
 from __future__ import annotations

@@ -352,7 +352,7 @@ class KafkaSession:
     def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run a handler's first step, which for nearly all requests is the only one."""
         try:
-            next(steps)
+            wait = next(steps)
         except StopIteration as end:
             result: Settled = end.value
             if isinstance(result, DeferredResponse):
@@ -360,7 +360,7 @@ class KafkaSession:
             else:
                 self._respond(exchange, route, result)
         else:
-            self._run_steps(exchange, route, self._remaining_steps(exchange, steps))
+            self._run_steps(exchange, route, self._after_first_step(exchange, steps, wait))
 
     def _respond_unsupported(self, header: RequestHeader) -> None:
         """An unsupported version of ApiVersions gets a response in version 0 (KIP-511)."""
@@ -390,6 +390,21 @@ class KafkaSession:
         result = self._dispatch(exchange, route, request)
         if isinstance(result, Generator):
             return (yield from self._remaining_steps(exchange, result))
+        return (yield from self._encode(exchange, result))
+
+    def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
+        """Pass on the handler's waits. If it never offers to end a time slice, its response is encoded at once."""
+        result: Settled = None
+        try:
+            while wait is not None:
+                yield wait
+                wait = next(steps)
+        except StopIteration as end:
+            result = end.value
+        if wait is None:
+            result = yield from steps
+        elif isinstance(result, Message):
+            return result
         return (yield from self._encode(exchange, result))
 
     def _remaining_steps(self, exchange: Exchange, steps: Steps[Settled]) -> Steps[Settled]:

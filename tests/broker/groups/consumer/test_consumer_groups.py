@@ -27,6 +27,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 from tests.broker.groups.consumer_harness import Consumer, ConsumerBench, owners
+from tests.support.turns import start
 
 
 @pytest.fixture
@@ -437,7 +438,7 @@ def test_targets_are_computed_at_most_once_per_interval() -> None:
 def commit(bench: ConsumerBench, claim: MemberClaim, *partitions: int) -> list[KafkaError | None]:
     answers: list[KafkaError | None] = []
     offsets = [OffsetToCommit(TopicPartition("t", one), 7, -1, "", bench.topic_ids["t"]) for one in partitions]
-    bench.coordinator.commit_offsets("g", claim, offsets, answers.extend)
+    start(bench.coordinator.commit_offsets("g", claim, offsets), answers.extend)
     return answers
 
 

@@ -28,6 +28,7 @@ from ottla.protocol.internal.consumer_protocol import (
 from ottla.protocol.internal.framing import decode_versioned, encode_versioned
 from tests.broker.groups.consumer_harness import ConsumerBench
 from tests.broker.groups.harness import Member, subscription
+from tests.support.turns import start
 
 
 @pytest.fixture
@@ -65,7 +66,7 @@ def classic_pair(bench: ConsumerBench) -> tuple[Member, Member]:
 def commit(bench: ConsumerBench, claim: MemberClaim, partition: int) -> list[KafkaError | None]:
     answers: list[KafkaError | None] = []
     offset = OffsetToCommit(TopicPartition("t", partition), 7, -1, "", bench.topic_ids["t"])
-    bench.coordinator.commit_offsets("g", claim, [offset], answers.extend)
+    start(bench.coordinator.commit_offsets("g", claim, [offset]), answers.extend)
     return answers
 
 

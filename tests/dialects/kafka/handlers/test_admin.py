@@ -88,6 +88,7 @@ from ottla.testing.cluster import running_broker
 from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import LISTENER, Bench
 from tests.storage.harness import make_batch
+from tests.support.turns import start
 
 UNKNOWN_TOPIC, INVALID_TOPIC, SECURITY_DISABLED, STORAGE_ERROR, NO_SUCH_DIRECTORY = 3, 17, 54, 56, 57
 
@@ -101,9 +102,10 @@ def bench(tmp_path: Path) -> Bench:
 
 def settled_with_failure(bench: Bench, module: Any, request: Any, version: int) -> Any:
     """Return the answer to a request whose records never became durable."""
-    later = bench.begin(module.handle(request, bench.context(version)))
+    responses = []
+    start(module.handle(request, bench.context(version)), responses.append)
     bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
-    return later.response
+    return responses[0]
 
 
 def user_quota(rate: float) -> AlterClientQuotasRequest:

@@ -258,5 +258,5 @@ def test_delete_groups_errors_have_no_message(bench):
     request = joining(group_instance_id="i")
     join_group.handle(request, bench.context(5))
     deletion = DeleteGroupsRequest(groups_names=[request.group_id, ""])
-    results = bench.begin(delete_groups.handle(deletion, bench.context(3))).response.results
+    results = bench.begin(delete_groups.handle(deletion, bench.context(3))).results
     assert [(one.error_code, one.error_message) for one in results] == [(68, None), (69, None)]

@@ -6,12 +6,10 @@ That the answers are Kafka's in all versions is shown by the recorded conversati
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from ottla.dialects.kafka.handlers import create_partitions, create_topics, delete_topics
-from ottla.dialects.kafka.responses import DeferredResponse
 from ottla.errors import KafkaStorageError
 from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from ottla.protocol.messages.create_topics import (
@@ -22,6 +20,7 @@ from ottla.protocol.messages.create_topics import (
 )
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
 from tests.dialects.kafka.handlers.harness import Bench
+from tests.support.turns import start
 
 NONE, TIMED_OUT, INVALID_REQUEST, POLICY_VIOLATION, STORAGE_ERROR, DELETION_DISABLED = 0, 7, 42, 44, 56, 73
 
@@ -39,19 +38,19 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def test_a_creation_is_answered_when_it_is_durable(bench: Bench) -> None:
-    answer = bench.begin(create_topics.handle(creation("t"), bench.context(7)))
-    assert isinstance(answer, DeferredResponse)
+    responses = []
+    start(create_topics.handle(creation("t"), bench.context(7)), responses.append)
     assert bench.broker.find_topic("t") is not None, "it is there at once"
-    assert answer.response is None
+    assert not responses
     bench.store.tickets[-1].settle()
-    assert isinstance(answer.response, CreateTopicsResponse)
+    assert isinstance(responses[0], CreateTopicsResponse)
 
 
 def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench: Bench) -> None:
-    answer = bench.begin(create_topics.handle(creation("t", "u"), bench.context(7)))
-    assert isinstance(answer, DeferredResponse)
+    responses = []
+    start(create_topics.handle(creation("t", "u"), bench.context(7)), responses.append)
     bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
-    response: Any = answer.response
+    (response,) = responses
     assert [row.error_code for row in response.topics] == [STORAGE_ERROR, STORAGE_ERROR]
 
 

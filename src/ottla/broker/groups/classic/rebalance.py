@@ -452,9 +452,7 @@ class ClassicProtocol:
 
     # -- LeaveGroup -----------------------------------------------------------------------------------------------
 
-    def leave(
-        self, group_id: str, leaving: Sequence[LeavingMember], reply: Callable[[list[LeaveOutcome]], None]
-    ) -> None:
+    def leave(self, group_id: str, leaving: Sequence[LeavingMember]) -> list[LeaveOutcome]:
         """Remove members and rebalance the rest."""
         group = self._shard.groups.get(group_id)
         outcomes = []
@@ -468,9 +466,7 @@ class ClassicProtocol:
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, error))
         if isinstance(group, ClassicGroup) and any(outcome.error is None for outcome in outcomes):
             self._after_removal(group, "members left")
-        self._shard.when_durable(
-            lambda error: reply(outcomes if error is None else [one._replace(error=error) for one in outcomes])
-        )
+        return outcomes
 
     def _leave(self, group: ClassicGroup, leaving: LeavingMember) -> None:
         member_id = leaving.member_id

@@ -7,7 +7,7 @@ within its rebalance timeout is removed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from ottla.broker.groups.classic.rebalance import GroupServices
@@ -155,12 +155,7 @@ class ClassicMembers:
 
     # -- LeaveGroup -----------------------------------------------------------------------------------------------
 
-    def leave(
-        self,
-        group: ConsumerGroup,
-        leaving: Sequence[LeavingMember],
-        reply: Callable[[list[LeaveOutcome]], None],
-    ) -> None:
+    def leave(self, group: ConsumerGroup, leaving: Sequence[LeavingMember]) -> list[LeaveOutcome]:
         """Remove members of either protocol; administrators use this request too."""
         outcomes: list[LeaveOutcome] = []
         removed: list[str] = []
@@ -172,9 +167,7 @@ class ClassicMembers:
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, error))
         if removed:
             self._consumer.remove(group, dict.fromkeys(removed))
-        self._shard.when_durable(
-            lambda error: reply(outcomes if error is None else [one._replace(error=error) for one in outcomes])
-        )
+        return outcomes
 
 
 def _leaving_member(group: ConsumerGroup, leaving: LeavingMember) -> ConsumerMember:

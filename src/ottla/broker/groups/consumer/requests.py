@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.modern.member import JOIN_EPOCH
 from ottla.broker.groups.modern.membership import OwnerHeartbeat
-from ottla.errors import InvalidRequest, KafkaError, UnsupportedAssignor
+from ottla.errors import InvalidRequest, UnsupportedAssignor
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,9 +39,6 @@ class HeartbeatOutcome:
     member_epoch: int
     heartbeat_interval_ms: int = 0
     assigned: AbstractSet[TopicIdPartition] | None = None
-
-
-HeartbeatReply = Callable[[HeartbeatOutcome | KafkaError], None]
 
 
 def check_heartbeat(beat: Heartbeat, assignors: Sequence[str]) -> None:

@@ -25,7 +25,7 @@ from ottla.broker.groups.consumer.heartbeat import (
 )
 from ottla.broker.groups.consumer.member import ConsumerMember
 from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_records, is_downgrade_due, upgrade_records
-from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome, HeartbeatReply
+from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
@@ -88,14 +88,9 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
 
     # -- heartbeats -----------------------------------------------------------------------------------------------
 
-    def heartbeat(self, beat: Heartbeat, reply: HeartbeatReply) -> None:
-        """Handle a validated heartbeat; `reply` is called once the result is durable."""
-        try:
-            outcome = self._leave(beat) if beat.is_leaving else self._join_or_reconcile(beat)
-        except KafkaError as error:
-            reply(error)
-            return
-        self._shard.when_durable(lambda error: reply(outcome if error is None else error))
+    def heartbeat(self, beat: Heartbeat) -> HeartbeatOutcome:
+        """Decide on a validated heartbeat. Raises the error for the member."""
+        return self._leave(beat) if beat.is_leaving else self._join_or_reconcile(beat)
 
     def _join_or_reconcile(self, beat: Heartbeat) -> HeartbeatOutcome:
         if not beat.member_id:

@@ -9,12 +9,11 @@ from functools import partial
 
 from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.durable import when_durable
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import KafkaError, SecurityDisabled
-from ottla.protocol.codec import Message
 from ottla.protocol.messages.create_acls import AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse
 from ottla.protocol.messages.delete_acls import (
     DeleteAclsFilter,
@@ -59,12 +58,11 @@ def create(request: CreateAclsRequest, context: RequestContext) -> Steps[Settled
     if context.authorizer is None:
         return fail(_no_authorizer())
     try:
-        errors, ticket = yield from context.broker.administration.create_acls(acls)
+        errors = yield from durably(context.broker.administration.create_acls(acls))
     except KafkaError as error:
         return fail(error)
     results = yield from map_in_steps(errors, _creation_result)
-    response: Message = CreateAclsResponse(results=results)
-    return when_durable(ticket, response, fail)
+    return CreateAclsResponse(results=results)
 
 
 def delete(request: DeleteAclsRequest, context: RequestContext) -> Steps[Settled]:
@@ -73,12 +71,11 @@ def delete(request: DeleteAclsRequest, context: RequestContext) -> Steps[Settled
     if context.authorizer is None:
         return fail(_no_authorizer())
     try:
-        deleted, ticket = yield from context.broker.administration.delete_acls(filters)
+        deleted = yield from durably(context.broker.administration.delete_acls(filters))
     except KafkaError as error:
         return fail(error)
     results = yield from map_in_steps(deleted, _deletion_result)
-    response: Message = DeleteAclsResponse(filter_results=results)
-    return when_durable(ticket, response, fail)
+    return DeleteAclsResponse(filter_results=results)
 
 
 def _no_authorizer() -> KafkaError:

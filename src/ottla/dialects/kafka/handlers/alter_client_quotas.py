@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.durable import when_durable
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_client_quotas import (
@@ -18,17 +18,13 @@ from ottla.protocol.messages.alter_client_quotas import (
 
 def handle(request: AlterClientQuotasRequest, context: RequestContext) -> Steps[Settled]:
     alterations = [_alteration(entry) for entry in request.entries]
-
-    def refuse(error: KafkaError) -> AlterClientQuotasResponse:
-        return _response([(alteration.entity, error) for alteration in alterations])
-
     try:
-        committed = yield from context.broker.administration.alter_client_quotas(
-            alterations, validate_only=request.validate_only
+        results = yield from durably(
+            context.broker.administration.alter_client_quotas(alterations, validate_only=request.validate_only)
         )
     except KafkaError as error:
-        return refuse(error)
-    return when_durable(committed.ticket, _response(committed.result), refuse)
+        return _response([(alteration.entity, error) for alteration in alterations])
+    return _response(results)
 
 
 def _alteration(entry: AlterClientQuotasRequestEntryData) -> QuotaAlteration:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ottla.broker.metadata.reassign_partitions import Reassignment
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.durable import when_durable
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_partition_reassignments import (
@@ -28,16 +28,14 @@ def handle(request: AlterPartitionReassignmentsRequest, context: RequestContext)
         for partition in topic.partitions
     ]
     try:
-        committed = yield from context.broker.administration.reassign_partitions(
-            requested, allow_replication_factor_change=request.allow_replication_factor_change
+        results = yield from durably(
+            context.broker.administration.reassign_partitions(
+                requested, allow_replication_factor_change=request.allow_replication_factor_change
+            )
         )
     except KafkaError as error:
         return _response(request, [error] * len(requested))
-    return when_durable(
-        committed.ticket,
-        _response(request, committed.result),
-        lambda error: _response(request, [error] * len(requested)),
-    )
+    return _response(request, results)
 
 
 def _response(

@@ -9,7 +9,7 @@ from ottla.broker.metadata.alter_scram_users import (
     ScramResults,
 )
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.durable import when_durable
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_user_scram_credentials import (
@@ -21,15 +21,11 @@ from ottla.protocol.messages.alter_user_scram_credentials import (
 
 def handle(request: AlterUserScramCredentialsRequest, context: RequestContext) -> Steps[Settled]:
     alterations = _alterations(request)
-
-    def refuse(error: KafkaError) -> AlterUserScramCredentialsResponse:
-        return _response({alteration.name: error for alteration in alterations})
-
     try:
-        committed = yield from context.broker.administration.alter_scram_users(alterations)
+        results = yield from durably(context.broker.administration.alter_scram_users(alterations))
     except KafkaError as error:
-        return refuse(error)
-    return when_durable(committed.ticket, _response(committed.result), refuse)
+        return _response({alteration.name: error for alteration in alterations})
+    return _response(results)
 
 
 def _alterations(request: AlterUserScramCredentialsRequest) -> list[CredentialAlteration]:

@@ -7,33 +7,30 @@ from collections.abc import Callable, Sequence
 from ottla.acls import Operation
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.authorization import config_denial
-from ottla.dialects.kafka.durable import ResponseT, when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import ClusterAuthorizationFailed, KafkaError
+from ottla.protocol.codec import Message
 
 
 def alter(
     alterations: Sequence[ConfigAlteration],
     context: RequestContext,
-    respond: Callable[[AlterConfigsResults], ResponseT],
+    respond: Callable[[AlterConfigsResults], Message],
     *,
     validate_only: bool,
 ) -> Steps[Settled]:
     """Apply the authorized alterations. `respond` builds the response from one result per alteration."""
     denials = [_denial(one, context) for one in alterations]
     allowed = [one for one, denial in zip(alterations, denials, strict=True) if denial is None]
-
-    def fail(error: KafkaError) -> ResponseT:
-        return respond([denial or error for denial in denials])
-
     try:
-        committed = yield from context.broker.administration.alter_configs(allowed, validate_only=validate_only)
+        errors = yield from durably(context.broker.administration.alter_configs(allowed, validate_only=validate_only))
     except KafkaError as error:
-        return fail(error)
-    results = iter(committed.result)
-    return when_durable(committed.ticket, respond([denial or next(results) for denial in denials]), fail)
+        return respond([denial or error for denial in denials])
+    results = iter(errors)
+    return respond([denial or next(results) for denial in denials])
 
 
 def error_message(error: KafkaError) -> str | None:

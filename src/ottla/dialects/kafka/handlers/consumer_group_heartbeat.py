@@ -12,11 +12,11 @@ from ottla.acls import Operation, Resource
 from ottla.broker.groups.assignors import Assignment as Partitions
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
-from ottla.dialects.kafka.handlers.group_rows import client_host, complete_once
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka.handlers.group_rows import client_host
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
     KafkaError,
-    NotCoordinator,
     TopicAuthorizationFailed,
 )
 from ottla.protocol.messages.consumer_group_heartbeat import (
@@ -30,16 +30,13 @@ OWN_IDS_FROM_VERSION: Final = 1
 UNCHANGED: Final = -1
 
 
-def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> DeferredResponse:
-    deferred = DeferredResponse()
+def handle(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> Steps[ConsumerGroupHeartbeatResponse]:
     if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, one) for one in request.subscribed_topic_names or ()):
-        deferred.complete(ConsumerGroupHeartbeatResponse(error_code=TopicAuthorizationFailed.code))
-        return deferred
-    deferred.finish_now = lambda: deferred.complete(_response(NotCoordinator()))
-    context.broker.groups.consumer_heartbeat(
-        _heartbeat(request, context), lambda outcome: complete_once(deferred, _response(outcome))
-    )
-    return deferred
+        return ConsumerGroupHeartbeatResponse(error_code=TopicAuthorizationFailed.code)
+    try:
+        return _response((yield from context.broker.groups.consumer_heartbeat(_heartbeat(request, context))))
+    except KafkaError as error:
+        return ConsumerGroupHeartbeatResponse(error_code=error.code, error_message=str(error))
 
 
 def _heartbeat(request: ConsumerGroupHeartbeatRequest, context: RequestContext) -> Heartbeat:
@@ -66,9 +63,7 @@ def _owned(topics: Iterable[TopicPartitions] | None) -> Partitions | None:
     return None if topics is None else of_topics((topic.topic_id, topic.partitions) for topic in topics)
 
 
-def _response(outcome: HeartbeatOutcome | KafkaError) -> ConsumerGroupHeartbeatResponse:
-    if isinstance(outcome, KafkaError):
-        return ConsumerGroupHeartbeatResponse(error_code=outcome.code, error_message=str(outcome))
+def _response(outcome: HeartbeatOutcome) -> ConsumerGroupHeartbeatResponse:
     return ConsumerGroupHeartbeatResponse(
         member_id=outcome.member_id,
         member_epoch=outcome.member_epoch,

@@ -9,8 +9,8 @@ from typing import Final
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
-from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
     KafkaError,
@@ -36,18 +36,16 @@ def handle(request: CreatePartitionsRequest, context: RequestContext) -> Steps[S
         name: TopicAuthorizationFailed() for name in names if not context.allows(Operation.ALTER, Resource.TOPIC, name)
     }
     topics = [_grown_topic(topic) for topic in request.topics if topic.name not in rejected]
-
-    def fail(error: KafkaError) -> CreatePartitionsResponse:
-        return _response(dict.fromkeys(names, error) | rejected)
-
     try:
         rejected |= yield from _over_quota(topics, context)
-        committed = yield from context.broker.metadata.create_partitions_in_steps(
-            [topic for topic in topics if topic.name not in rejected], validate_only=request.validate_only
+        results = yield from durably(
+            context.broker.metadata.create_partitions_in_steps(
+                [topic for topic in topics if topic.name not in rejected], validate_only=request.validate_only
+            )
         )
     except KafkaError as error:
-        return fail(error)
-    return when_durable(committed.ticket, _response({**committed.result, **rejected}), fail)
+        return _response(dict.fromkeys(names, error) | rejected)
+    return _response({**results, **rejected})
 
 
 def _over_quota(topics: list[GrownTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:

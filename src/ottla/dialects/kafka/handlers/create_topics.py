@@ -15,9 +15,9 @@ from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
 from ottla.dialects.kafka.authorization import denial
-from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import (
     KafkaError,
@@ -49,12 +49,11 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
         allowed = [topic for topic in topics if topic.name not in rejected]
         rejected |= yield from over_quota(allowed, context, may_reject=context.api_version >= QUOTA_ERROR_FROM_VERSION)
         topics = [topic for topic in topics if topic.name not in rejected]
-        committed = yield from metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
+        results = yield from durably(metadata.create_topics_in_steps(topics, validate_only=request.validate_only))
     except KafkaError as error:
         return _refusal(request, error)
-    rows = yield from map_in_steps({**committed.result, **rejected}.items(), partial(_row, context))
-    response = CreateTopicsResponse(topics=rows)
-    return when_durable(committed.ticket, response, lambda error: _refusal(request, error))
+    rows = yield from map_in_steps({**results, **rejected}.items(), partial(_row, context))
+    return CreateTopicsResponse(topics=rows)
 
 
 def unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:

@@ -9,8 +9,8 @@ from ottla.acls import ANONYMOUS, Operation, Resource
 from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.records import DelegationTokenRecord
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.delegation_tokens import DelegationTokens, involves
-from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
     DelegationTokenAuthorizationFailed,
@@ -38,12 +38,6 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> St
         owner = f"{request.owner_principal_type or ''}:{request.owner_principal_name}"
     version = context.api_version
 
-    def refuse(error: KafkaError) -> CreateDelegationTokenResponse:
-        refusal = CreateDelegationTokenResponse(error_code=error.code)
-        refusal.issue_timestamp_ms = refusal.expiry_timestamp_ms = refusal.max_timestamp_ms = NO_TIMESTAMP
-        _set_principals(refusal, owner, requester, version)
-        return refusal
-
     try:
         tokens = _tokens(context)
         if owner != requester and not context.allows(Operation.CREATE_TOKENS, Resource.USER, owner):
@@ -51,9 +45,12 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> St
         if any(renewer.principal_type != "User" for renewer in request.renewers):
             raise InvalidPrincipalType
         renewers = [f"User:{renewer.principal_name}" for renewer in request.renewers]
-        token, ticket = yield from tokens.create(owner, requester, renewers, request.max_lifetime_ms)
+        token = yield from durably(tokens.create(owner, requester, renewers, request.max_lifetime_ms))
     except KafkaError as error:
-        return refuse(error)
+        refusal = CreateDelegationTokenResponse(error_code=error.code)
+        refusal.issue_timestamp_ms = refusal.expiry_timestamp_ms = refusal.max_timestamp_ms = NO_TIMESTAMP
+        _set_principals(refusal, owner, requester, version)
+        return refusal
     response = CreateDelegationTokenResponse(
         issue_timestamp_ms=token.issue_timestamp,
         expiry_timestamp_ms=token.expiration_timestamp,
@@ -62,7 +59,7 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> St
         hmac=tokens.hmac(token),
     )
     _set_principals(response, owner, requester, version)
-    return when_durable(ticket, response, refuse)
+    return response
 
 
 def renew(request: RenewDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
@@ -105,15 +102,12 @@ def _change_expiry(
     response_type: type[RenewDelegationTokenResponse | ExpireDelegationTokenResponse],
     change: Callable[[], Steps[Committed[int]]],
 ) -> Steps[Settled]:
-    def refuse(error: KafkaError) -> RenewDelegationTokenResponse | ExpireDelegationTokenResponse:
+    try:
+        expiry = yield from durably(change())
+    except KafkaError as error:
         timestamp = NO_TIMESTAMP if isinstance(error, DelegationTokenRequestNotAllowed) else 0
         return response_type(error_code=error.code, expiry_timestamp_ms=timestamp)
-
-    try:
-        expiry, ticket = yield from change()
-    except KafkaError as error:
-        return refuse(error)
-    return when_durable(ticket, response_type(expiry_timestamp_ms=expiry), refuse)
+    return response_type(expiry_timestamp_ms=expiry)
 
 
 def _may_describe(token: DelegationTokenRecord, context: RequestContext) -> bool:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
+from ottla.broker.runtime.waiting import overlap
+from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import (
     GroupAuthorizationFailed,
     KafkaError,
@@ -15,30 +14,20 @@ from ottla.errors import (
 from ottla.protocol.messages.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 
 
-def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[Settled]:
-    deferred = DeferredResponse()
-    waiting = dict.fromkeys(request.groups_names)
-    results: list[DeletableGroupResult] = []
-
-    def take(group_id: str, error: KafkaError | None) -> None:
-        results.append(_result(group_id, error))
-        if len(results) == len(waiting):
-            deferred.complete(DeleteGroupsResponse(results=results))
-
-    if not waiting:
-        deferred.complete(DeleteGroupsResponse())
-    for number, group_id in enumerate(waiting, 1):
-        if context.allows(Operation.DELETE, Resource.GROUP, group_id):
-            context.broker.groups.delete_group(group_id, partial(take, group_id))
-        else:
-            take(group_id, GroupAuthorizationFailed())
-        if number % ITEMS_PER_STEP == 0:
-            yield
-    return deferred
+def handle(request: DeleteGroupsRequest, context: RequestContext) -> Steps[DeleteGroupsResponse]:
+    results = yield from map_in_steps(
+        dict.fromkeys(request.groups_names), lambda one: DeletableGroupResult(group_id=one)
+    )
+    yield from overlap(_delete(result, context) for result in results)
+    return DeleteGroupsResponse(results=results)
 
 
-def _result(group_id: str, error: KafkaError | None) -> DeletableGroupResult:
-    if error is None:
-        return DeletableGroupResult(group_id=group_id)
-    message = error.message if isinstance(error, PolicyViolation) else None  # Kafka's own errors have no message
-    return DeletableGroupResult(group_id=group_id, error_code=error.code, error_message=message)
+def _delete(result: DeletableGroupResult, context: RequestContext) -> Steps[None]:
+    try:
+        if not context.allows(Operation.DELETE, Resource.GROUP, result.group_id):
+            raise GroupAuthorizationFailed
+        yield from context.broker.groups.delete_group(result.group_id)
+    except KafkaError as error:
+        result.error_code = error.code
+        if isinstance(error, PolicyViolation):  # Kafka's own errors have no message
+            result.error_message = error.message

@@ -9,8 +9,8 @@ from typing import Final
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, find_topic, reference_error
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.authorization import denial
-from ottla.dialects.kafka.durable import when_durable
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import (
     InvalidRequest,
@@ -39,11 +39,10 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
     rejected = {one: result for one, result in zip(unique, results, strict=True) if result is not None}
     allowed = [one for one in references if one not in rejected]
     try:
-        committed = yield from context.broker.metadata.delete_topics_in_steps(allowed)
+        deleted = yield from durably(context.broker.metadata.delete_topics_in_steps(allowed))
     except KafkaError as failure:
         return _refused(references, failure)
-    response = DeleteTopicsResponse(responses=(yield from map_in_steps([*committed.result, *rejected.values()], _row)))
-    return when_durable(committed.ticket, response, lambda error: _refused(references, error))
+    return DeleteTopicsResponse(responses=(yield from map_in_steps([*deleted, *rejected.values()], _row)))
 
 
 def _rejection(context: RequestContext, reference: TopicReference) -> DeletedTopic | None:

@@ -4,31 +4,25 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.broker.groups.classic.requests import LeaveOutcome, LeavingMember
+from ottla.broker.groups.classic.requests import LeavingMember
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberResponse
 
 SEVERAL_MEMBERS_FROM_VERSION: Final = 3
 
 
-def handle(request: LeaveGroupRequest, context: RequestContext) -> DeferredResponse | LeaveGroupResponse:
+def handle(request: LeaveGroupRequest, context: RequestContext) -> Steps[LeaveGroupResponse]:
     is_one = context.api_version < SEVERAL_MEMBERS_FROM_VERSION
     leaving = [LeavingMember(member.member_id, member.group_instance_id) for member in request.members]
     if is_one:
         leaving = [LeavingMember(request.member_id, None)]
-    deferred = DeferredResponse()
     try:
-        context.broker.groups.leave(
-            request.group_id, leaving, lambda outcomes: deferred.complete(_response(outcomes, is_one=is_one))
-        )
+        outcomes = yield from context.broker.groups.leave(request.group_id, leaving)
     except KafkaError as error:
         return LeaveGroupResponse(error_code=error.code)
-    return deferred
-
-
-def _response(outcomes: list[LeaveOutcome], *, is_one: bool) -> LeaveGroupResponse:
     if is_one:
         return LeaveGroupResponse(error_code=code_of(outcomes[0].error))
     return LeaveGroupResponse(

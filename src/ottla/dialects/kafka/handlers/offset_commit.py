@@ -6,7 +6,6 @@ large request is committed in several batches, one per step.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -16,7 +15,7 @@ from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext, Settled, map_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
     KafkaError,
     TopicAuthorizationFailed,
@@ -27,7 +26,6 @@ from ottla.model import TopicPartition
 from ottla.protocol.messages.offset_commit import (
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
     OffsetCommitResponse,
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
@@ -41,13 +39,19 @@ OFFSETS_PER_STEP: Final = 2000
 """The most offsets in one record batch. Each offset has its own result in any case."""
 
 
-def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Settled]:
-    commit = _Commit(context)
+_Valid = list[tuple[OffsetToCommit, OffsetCommitResponsePartition]]
+
+
+def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[OffsetCommitResponse]:
     response = OffsetCommitResponse()
-    for topic in request.topics:
-        response.topics.append((yield from commit.add(topic)))
-    if not commit.offsets:
-        return response
+    valid: _Valid = []
+    for requested in request.topics:
+        name, topic_id = requested.name, requested.topic_id
+        topic = find_topic(context, topic_id if context.api_version >= TOPIC_IDS_FROM_VERSION else name)
+        results = yield from map_in_steps(requested.partitions, partial(_validate, topic, valid))
+        response.topics.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=results))
+        if len(response.topics) % ITEMS_PER_STEP == 0:
+            yield
     claim = MemberClaim(
         request.member_id,
         request.generation_id_or_member_epoch,
@@ -57,66 +61,31 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Settl
     expire_timestamp_ms = NO_EXPIRY
     if request.retention_time_ms != NO_RETENTION:
         expire_timestamp_ms = context.broker.clock.wall_ms() + request.retention_time_ms
-    for start in range(0, len(commit.offsets), OFFSETS_PER_STEP):
-        end = start + OFFSETS_PER_STEP
-        reply = partial(commit.fill, start)
+    for start in range(0, len(valid), OFFSETS_PER_STEP):
+        if start:
+            yield
+        chunk = valid[start : start + OFFSETS_PER_STEP]
         try:
-            context.broker.groups.commit_offsets(
-                request.group_id, claim, commit.offsets[start:end], reply, expire_timestamp_ms=expire_timestamp_ms
+            outcomes = yield from context.broker.groups.commit_offsets(
+                request.group_id, claim, [offset for offset, _ in chunk], expire_timestamp_ms=expire_timestamp_ms
             )
         except KafkaError as error:
-            reply([error] * len(commit.offsets[start:end]))
-        if end < len(commit.offsets):
-            yield
-    return commit.result(response)
+            outcomes = [error.with_traceback(None)] * len(chunk)
+        for (_, result), outcome in zip(chunk, outcomes, strict=True):
+            result.error_code = code_of(outcome)
+    return response
 
 
-class _Commit:
-    """A request in progress: its offsets, their partition responses and the number still pending."""
-
-    __slots__ = ("_context", "_deferred", "_left", "_response", "_rows", "offsets")
-
-    def __init__(self, context: RequestContext) -> None:
-        self._context = context
-        self._rows: list[OffsetCommitResponsePartition] = []  # parallel to `offsets`
-        self._left = 0
-        self._deferred: DeferredResponse | None = None
-        self._response: OffsetCommitResponse | None = None
-        self.offsets: list[OffsetToCommit] = []
-
-    def add(self, requested: OffsetCommitRequestTopic) -> Steps[OffsetCommitResponseTopic]:
-        """Collect a topic's offsets and return its response, with validation errors filled in."""
-        is_by_id = self._context.api_version >= TOPIC_IDS_FROM_VERSION
-        topic = find_topic(self._context, requested.topic_id if is_by_id else requested.name)
-        rows = yield from map_in_steps(requested.partitions, partial(self._add, topic))
-        return OffsetCommitResponseTopic(name=requested.name, topic_id=requested.topic_id, partitions=rows)
-
-    def _add(self, topic: Topic | KafkaError, requested: OffsetCommitRequestPartition) -> OffsetCommitResponsePartition:
-        row = OffsetCommitResponsePartition(partition_index=requested.partition_index)
-        offset = offset_to_commit(topic, requested)
-        if isinstance(offset, KafkaError):
-            row.error_code = offset.code
-        else:
-            self.offsets.append(offset)
-            self._rows.append(row)
-            self._left += 1
-        return row
-
-    def fill(self, start: int, outcomes: Sequence[KafkaError | None]) -> None:
-        """Record the results of the offsets from index `start`."""
-        for row, outcome in zip(self._rows[start : start + len(outcomes)], outcomes, strict=True):
-            row.error_code = code_of(outcome)
-        self._left -= len(outcomes)
-        if self._deferred is not None and not self._left:
-            self._deferred.complete(self._response)
-
-    def result(self, response: OffsetCommitResponse) -> Settled:
-        """Return the response, deferred while any offset is pending."""
-        if not self._left:
-            return response
-        self._response = response
-        self._deferred = DeferredResponse()
-        return self._deferred
+def _validate(
+    topic: Topic | KafkaError, valid: _Valid, requested: OffsetCommitRequestPartition
+) -> OffsetCommitResponsePartition:
+    result = OffsetCommitResponsePartition(partition_index=requested.partition_index)
+    offset = offset_to_commit(topic, requested)
+    if isinstance(offset, KafkaError):
+        result.error_code = offset.code
+    else:
+        valid.append((offset, result))
+    return result
 
 
 def find_topic(context: RequestContext, name_or_id: str | bytes) -> Topic | KafkaError:

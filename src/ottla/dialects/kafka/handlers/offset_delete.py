@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ottla.acls import Operation, Resource
+from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import (
     KafkaError,
     TopicAuthorizationFailed,
@@ -20,7 +21,7 @@ from ottla.protocol.messages.offset_delete import (
 )
 
 
-def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDeleteResponse | DeferredResponse:
+def handle(request: OffsetDeleteRequest, context: RequestContext) -> Steps[OffsetDeleteResponse]:
     response = OffsetDeleteResponse(topics=[_topic(topic) for topic in request.topics])
     known: list[TopicPartition] = []
     rows: list[OffsetDeleteResponsePartition] = []
@@ -34,18 +35,13 @@ def handle(request: OffsetDeleteRequest, context: RequestContext) -> OffsetDelet
             else:
                 known.append(TopicPartition(topic.name, row.partition_index))
                 rows.append(row)
-    deferred = DeferredResponse()
-
-    def reply(outcomes: list[KafkaError | None]) -> None:
-        for row, outcome in zip(rows, outcomes, strict=True):
-            row.error_code = code_of(outcome)
-        deferred.complete(response)
-
     try:
-        context.broker.groups.delete_offsets(request.group_id, known, reply)
+        outcomes = yield from context.broker.groups.delete_offsets(request.group_id, known)
     except KafkaError as error:
         return OffsetDeleteResponse(error_code=error.code)
-    return deferred
+    for row, outcome in zip(rows, outcomes, strict=True):
+        row.error_code = code_of(outcome)
+    return response
 
 
 def _topic(requested: OffsetDeleteRequestTopic) -> OffsetDeleteResponseTopic:

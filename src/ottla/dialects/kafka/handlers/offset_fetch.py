@@ -12,11 +12,11 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation, Resource
-from ottla.broker.broker import Broker
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled, map_in_steps
+from ottla.broker.runtime.waiting import overlap
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
     GroupAuthorizationFailed,
     KafkaError,
@@ -42,46 +42,29 @@ SEVERAL_GROUPS_FROM_VERSION: Final = 8
 TOPIC_IDS_FROM_VERSION: Final = 10
 
 
-def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[Settled]:
-    fetch = _Fetch(request, context)
-    yield from fetch.find()
-    return fetch.deferred
+def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[OffsetFetchResponse]:
+    reader = _OffsetReader(context, require_stable=request.require_stable)
+    if context.api_version >= SEVERAL_GROUPS_FROM_VERSION:
+        results = yield from map_in_steps(request.groups, lambda one: OffsetFetchResponseGroup(group_id=one.group_id))
+        yield from overlap(map(reader.fill, request.groups, results))
+        return OffsetFetchResponse(groups=results)
+    requested, result = _only_group(request), OffsetFetchResponseGroup()
+    yield from reader.fill(requested, result)
+    if result.error_code and context.api_version < GROUP_ERROR_FROM_VERSION:
+        result.topics = yield from _refused_topics(requested.topics or (), result.error_code)
+    return (yield from _old_response(result))
 
 
-class _Fetch:
-    """A request in progress. Its response is sent once the offsets of all its groups are durable."""
+class _OffsetReader:
+    """Reads the offsets that one request may see."""
 
-    __slots__ = (
-        "_broker",
-        "_context",
-        "_requested",
-        "_require_stable",
-        "_results",
-        "_version",
-        "_waits_for",
-        "deferred",
-    )
-
-    def __init__(self, request: OffsetFetchRequest, context: RequestContext) -> None:
-        self._broker: Broker = context.broker
+    def __init__(self, context: RequestContext, *, require_stable: bool) -> None:
+        self._broker = context.broker
         self._context = context
         self._version = context.api_version
-        self._require_stable = request.require_stable
-        self.deferred = DeferredResponse()
-        groups = request.groups if self._version >= SEVERAL_GROUPS_FROM_VERSION else [_only_group(request)]
-        self._requested = groups
-        self._results = [OffsetFetchResponseGroup(group_id=group.group_id) for group in groups]
-        self._waits_for = len(groups) + 1
+        self._require_stable = require_stable
 
-    def find(self) -> Steps[None]:
-        """Find all offsets."""
-        for number, (requested, result) in enumerate(zip(self._requested, self._results, strict=True), 1):
-            yield from self._fetch_group(requested, result)
-            if number % ITEMS_PER_STEP == 0:
-                yield
-        self._settle(None, None)
-
-    def _fetch_group(self, requested: OffsetFetchRequestGroup, result: OffsetFetchResponseGroup) -> Steps[None]:
+    def fill(self, requested: OffsetFetchRequestGroup, result: OffsetFetchResponseGroup) -> Steps[None]:
         claim = MemberClaim(requested.member_id or "", requested.member_epoch)
         try:
             if not self._context.allows(Operation.DESCRIBE, Resource.GROUP, requested.group_id):
@@ -91,27 +74,9 @@ class _Fetch:
                 self._all_topics(requested) if requested.topics is None else self._topics(requested, requested.topics)
             )
             result.topics = yield from topics
-            self._broker.groups.when_durable(requested.group_id, lambda error: self._settle(result, error))
+            yield from self._broker.groups.wait_durable(requested.group_id)
         except KafkaError as error:
-            self._settle(result, error)
-
-    def _settle(self, result: OffsetFetchResponseGroup | None, error: KafkaError | None) -> None:
-        if result is not None and error is not None:
-            result.topics = []
-            result.error_code = error.code
-        self._waits_for -= 1
-        if not self._waits_for:
-            self.deferred.continue_with(self._response())
-
-    def _response(self) -> Steps[OffsetFetchResponse]:
-        if self._version >= SEVERAL_GROUPS_FROM_VERSION:
-            return OffsetFetchResponse(groups=self._results)
-        result = self._results[0]
-        if result.error_code and self._version < GROUP_ERROR_FROM_VERSION:
-            result.topics = yield from _refused_topics(self._requested[0].topics or (), result.error_code)
-        return (yield from _old_response(result))
-
-    # -- rows -----------------------------------------------------------------------------------------------------
+            result.topics, result.error_code = [], error.code
 
     def _topics(
         self, requested: OffsetFetchRequestGroup, topics: Sequence[OffsetFetchRequestTopics]

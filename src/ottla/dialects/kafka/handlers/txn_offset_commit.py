@@ -13,7 +13,6 @@ from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offset_commits import Outcomes
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import Promise
 from ottla.broker.topics import Topic
 from ottla.broker.transactions.participant import Verification
 from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, offset_to_commit
@@ -81,9 +80,7 @@ def _commit(request: TxnOffsetCommitRequest, context: RequestContext, offsets: l
         {partition: NO_SEQUENCE},
         adds_partitions=context.api_version >= ADDS_PARTITION_FROM_VERSION,
     )
-    outcomes: Promise[Outcomes] = Promise()
     with participant.guarding(verification):
         yield from participant.verify(verification)
         participant.check(verification, partition)
-        groups.commit_offsets(request.group_id, claim, offsets, outcomes.resolve, producer=producer)
-    return (yield from outcomes.wait())
+        return (yield from groups.commit_offsets(request.group_id, claim, offsets, producer=producer))

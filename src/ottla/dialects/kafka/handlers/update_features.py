@@ -5,7 +5,7 @@ from __future__ import annotations
 from ottla.broker.metadata.features import KRAFT_VERSION, METADATA_VERSION
 from ottla.broker.metadata.update_features import FeatureUpdate, UpgradeType
 from ottla.broker.runtime.time_slices import Steps
-from ottla.dialects.kafka.durable import when_durable
+from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.update_features import (
@@ -21,17 +21,17 @@ UPGRADE_TYPES_FROM_VERSION = 1
 def handle(request: UpdateFeaturesRequest, context: RequestContext) -> Steps[Settled]:
     updates = [_update(requested, context.api_version) for requested in request.feature_updates]
     try:
-        committed = yield from context.broker.administration.update_features(
-            updates, validate_only=request.validate_only
+        updated = yield from durably(
+            context.broker.administration.update_features(updates, validate_only=request.validate_only)
         )
     except KafkaError as error:
         return _refusal(error)
     results = [
         UpdatableFeatureResult(feature=name, error_message="NONE")
-        for name in committed.result
+        for name in updated
         if name not in (METADATA_VERSION, KRAFT_VERSION)  # which Kafka leaves out
     ]
-    return when_durable(committed.ticket, UpdateFeaturesResponse(error_message=None, results=results), _refusal)
+    return UpdateFeaturesResponse(error_message=None, results=results)
 
 
 def _update(requested: FeatureUpdateKey, version: int) -> FeatureUpdate:
