@@ -8,7 +8,7 @@ from pkgutil import resolve_name
 from ottla.broker.admin.loggers import ALIASES
 from ottla.cli.registry import COMMANDS
 from ottla.config.broker_settings import BROKER_SETTINGS
-from ottla.dialects.kafka.router import HANDLERS
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API
 from tests.support.pages import ROOT
 
@@ -48,7 +48,7 @@ def test_lazy_exports():
 
 def test_commands_handlers_and_messages():
     assert unresolved([f"{entry.module}:{entry.attribute}" for entry in COMMANDS.values()]) == []
-    assert unresolved([f"ottla.dialects.kafka.handlers.{name}" for name in HANDLERS.values()]) == []
+    assert unresolved([api.handler_name for api in SERVED_APIS.values()]) == []
     assert (
         unresolved([f"{api.module}:{api.name}{kind}" for api in API.values() for kind in ("Request", "Response")]) == []
     )

@@ -5,16 +5,17 @@ import selectors
 import pytest
 
 from ottla import errors
-from ottla.dialects.kafka.router import HANDLERS, Router
+from ottla.dialects.kafka.router import Router
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.schema import StructType
-from ottla.testing.faults.errors import _DIVISIBLE
 from tests.support.batches import batch
 from tests.support.wire import batches_of, fetch_request, produce_request
 
 INJECTED = errors.NetworkException
 ROUTES = Router().served()
+DIVISIBLE = {key for key, api in SERVED_APIS.items() if api.is_divisible}
 
 
 @pytest.fixture
@@ -71,7 +72,7 @@ def topic_ids(wire):
 
 def test_every_fault_works_on_every_api(broker, connect):
     ids = topic_ids(connect())
-    for api in (API[key] for key in HANDLERS if not API[key].name.startswith("Sasl")):
+    for api in (API[key] for key in ROUTES if not API[key].name.startswith(("Sasl", "ApiVersions"))):
         wire, request = connect(), sample(api.request, ROUTES[api.key].max_version, ids)
         faults = [
             broker.faults.error(api.name, INJECTED, times=1),
@@ -88,7 +89,7 @@ def test_every_fault_works_on_every_api(broker, connect):
         assert [fault.hits for fault in faults] == [1] * 5, api.name
 
 
-@pytest.mark.parametrize("api", [API[key] for key in sorted(_DIVISIBLE)], ids=lambda api: api.name)
+@pytest.mark.parametrize("api", [API[key] for key in sorted(DIVISIBLE)], ids=lambda api: api.name)
 def test_an_error_for_one_topic_spares_the_other(broker, connect, api):
     wire = connect()
     ids = topic_ids(wire)

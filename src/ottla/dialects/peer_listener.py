@@ -26,6 +26,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import DeferredResponse, HandlerResult, RequestContext, Settled
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.dialects.listener import HostNames, IdleConnections, Listener, SocketSettings
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.tls import TlsDialect
@@ -38,20 +39,6 @@ from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair
 from ottla.security.tls.server import ServerTls
 
 MAX_CONNECTIONS: Final = 4096
-PEER_APIS: Final = frozenset(
-    {
-        ApiKey.ADD_PARTITIONS_TO_TXN,
-        ApiKey.WRITE_TXN_MARKERS,
-        ApiKey.LIST_OFFSETS,
-        ApiKey.FETCH,
-        ApiKey.PRODUCE,
-        ApiKey.INITIALIZE_SHARE_GROUP_STATE,
-        ApiKey.READ_SHARE_GROUP_STATE,
-        ApiKey.WRITE_SHARE_GROUP_STATE,
-        ApiKey.DELETE_SHARE_GROUP_STATE,
-        ApiKey.READ_SHARE_GROUP_STATE_SUMMARY,
-    }
-)
 
 _log = logging.getLogger(__name__)
 
@@ -105,7 +92,7 @@ def create_peer_listener(
 class _PeerDialect(KafkaDialect):
     def __init__(self, broker: Broker, leadership: ClusterLeadership) -> None:
         super().__init__(broker)
-        self.router.pipelined = PEER_APIS
+        self.router.pipelines_all = True
         self.router.admission.attach(_PeerRequests(leadership))
 
     def _attach_interceptors(self) -> None:
@@ -132,7 +119,7 @@ class _PeerRequests(Interceptor):
         header = exchange.header
         number, link = self._connections.get(exchange.context, -1), (header.client_id, header.api_key)
         # A marker from an abandoned connection could arrive after its retry, and end the producer's next transaction.
-        if header.api_key not in PEER_APIS or number < self._latest.get(link, 0):
+        if not SERVED_APIS[header.api_key].is_for_peers or number < self._latest.get(link, 0):
             raise CloseConnection
         self._latest[link] = number
         if header.api_key == ApiKey.PRODUCE:  # dead letters; the handler is already concurrent

@@ -1,7 +1,7 @@
 """The APIs of Kafka 4.4's broker listener: keys, versions and message classes.
 
-This table lists what can be encoded and decoded; the router decides what is supported and advertised. Message classes
-are imported on first use to keep startup short.
+This table lists what can be encoded and decoded; `dialects/kafka/served_apis.py` lists what the broker serves.
+Message classes are imported on first use to keep startup short.
 """
 
 from __future__ import annotations

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ottla.dialects.kafka.router import HANDLERS
+from ottla.dialects.kafka.entries import (
+    PARTITION_ARRAYS,
+    TOPIC_ARRAYS,
+)
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import ERRORS, KafkaError
 from ottla.protocol.apis import API, ApiKey
 from ottla.testing import coordinators
 from ottla.testing.arguments import check_integer, check_seconds, unknown
 from ottla.testing.faults.fault import Fault
 from ottla.testing.faults.requests import Effect, RequestFaults, Rule
-from ottla.testing.faults.targets import PARTITION_ARRAYS, TOPIC_ARRAYS, Selector, has_array
+from ottla.testing.faults.targets import Selector, has_array
 from ottla.testing.host import BrokerHost
 
 MAX_DELAY_SECONDS: Final = 86_400
@@ -242,7 +246,7 @@ class FaultInjector:
 
 def _find_api(name: str, selector: Selector) -> ApiKey:
     """Return an API's key, after checking that a fault on it could ever be hit."""
-    keys = {API[key].name: key for key in (*HANDLERS, ApiKey.API_VERSIONS)}
+    keys = {API[key].name: ApiKey(key) for key in SERVED_APIS}
     if name not in keys:
         raise ValueError(unknown("API", name, keys))
     key = keys[name]

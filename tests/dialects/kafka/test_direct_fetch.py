@@ -9,7 +9,7 @@ from ottla.broker.fetch.plan import LONG_ENTRIES, FetchEntry
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.dialects.kafka.handlers.fetch_decoding import MAX_PARSED_ELEMENTS, FetchArguments
-from ottla.dialects.kafka.permissions import PERMISSIONS
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
@@ -132,7 +132,7 @@ def test_a_negative_partition_limit_reads_nothing_after_the_first_batch(bench):
 
 
 def test_no_fetch_permission_depends_on_the_interceptor_that_direct_parsing_skips():
-    assert [permission.is_checked_by_handler for permission in PERMISSIONS[ApiKey.FETCH]] == [True]
+    assert [permission.is_checked_by_handler for permission in SERVED_APIS[ApiKey.FETCH].permissions] == [True]
 
 
 def test_tagged_and_large_requests_are_left_to_the_codec(bench):

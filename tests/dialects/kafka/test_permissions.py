@@ -2,9 +2,12 @@
 
 import pytest
 
+from ottla.dialects.kafka.entries import (
+    partition_fields,
+)
 from ottla.dialects.kafka.error_responses import error_response
-from ottla.dialects.kafka.permissions import PERMISSIONS
 from ottla.dialects.kafka.router import Router
+from ottla.dialects.kafka.served_apis import SERVED_APIS, Wait
 from ottla.errors import NotEnoughReplicas
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import decode, encode
@@ -27,10 +30,10 @@ def example(struct, version):
 
 
 def test_every_api_declares_its_permissions():
-    assert PERMISSIONS.keys() == API.keys() >= Router().served().keys()
-    for key, requirements in PERMISSIONS.items():
+    assert SERVED_APIS.keys() == API.keys() >= Router().served().keys()
+    for key, api in SERVED_APIS.items():
         fields = {field.name for field in API[key].request.SCHEMA.fields}
-        assert {one.field for one in requirements} <= fields | {None}, key
+        assert {one.field for one in api.permissions} <= fields | {None}, key
 
 
 @pytest.mark.parametrize("api", API.values(), ids=lambda api: api.name)
@@ -40,3 +43,12 @@ def test_an_error_reaches_the_client_in_every_version(api):
         response = error_response(example(api.request, version), version, NotEnoughReplicas())
         received = decode(api.response, version, memoryview(encode(response, version)))
         assert f"error_code={NotEnoughReplicas.code}" in repr(received), version
+
+
+@pytest.mark.parametrize("key", [key for key, api in SERVED_APIS.items() if api.waits_for is Wait.PARTITIONS])
+def test_the_cluster_gate_finds_the_partitions_that_it_waits_for(key):
+    topics, name, partitions, number = partition_fields(key)
+    (topic,) = getattr(example(API[key].request, API[key].min_version), topics)
+    (partition,) = getattr(topic, partitions)
+    assert getattr(topic, name or "topic_id") in (PLAIN["string"], PLAIN["uuid"])
+    assert getattr(partition, number, partition) == PLAIN["int32"]

@@ -8,7 +8,8 @@ from types import ModuleType
 import pytest
 
 from ottla.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
-from ottla.dialects.kafka.router import HANDLERS, Router
+from ottla.dialects.kafka.router import Router
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API, ApiKey
 from tests.dialects.kafka.handlers.harness import Bench
 
@@ -17,7 +18,7 @@ def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
     """Handlers are named and imported late, so nothing but this would notice a name that is wrong."""
     served = Router().served()
 
-    assert served.keys() == HANDLERS.keys() | {ApiKey.API_VERSIONS}
+    assert served.keys() == SERVED_APIS.keys()
     assert all(route.request is API[key].request and callable(route.handle) for key, route in served.items())
 
 
@@ -28,13 +29,13 @@ def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: P
 
     timers.run_due(now + IMPORT_AFTER_SECONDS / 2)
     known_before = set(dialect.router.known)
-    while not HANDLERS.keys() <= dialect.router.known.keys():
+    while not SERVED_APIS.keys() <= dialect.router.known.keys():
         deadline = timers.next_deadline()
         assert deadline is not None
         timers.run_due(deadline)
 
     assert known_before == {ApiKey.API_VERSIONS}
-    assert dialect.router.known.keys() == HANDLERS.keys() | {ApiKey.API_VERSIONS}
+    assert dialect.router.known.keys() == SERVED_APIS.keys()
 
 
 @pytest.mark.parametrize("error", [OSError("no descriptor is left"), ImportError("no shared object can be opened")])

@@ -1,4 +1,4 @@
-"""Enforces the whole-request requirements of `permissions`, and provides the checks that handlers share."""
+"""Enforces the whole-request requirements of `served_apis`, and provides the checks that handlers share."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.config.resource_type import ResourceType
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.error_responses import error_response_in_steps
-from ottla.dialects.kafka.permissions import PERMISSIONS
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import (
     ClusterAuthorizationFailed,
     GroupAuthorizationFailed,
@@ -33,7 +33,8 @@ class Authorization(Interceptor):
     def on_request(self, exchange: Exchange) -> HandlerResult:
         context, request = exchange.context, exchange.request
         assert request is not None
-        for operation, resource, field, is_checked_by_handler, versions, alternative in PERMISSIONS[context.api_key]:
+        permissions = SERVED_APIS[context.api_key].permissions
+        for operation, resource, field, is_checked_by_handler, versions, alternative in permissions:
             if is_checked_by_handler or context.api_version not in versions:
                 continue
             name = CLUSTER_NAME if field is None else getattr(request, field)

@@ -19,43 +19,21 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cluster.control.leadership import BRIEF_WAIT_SECONDS, ClusterLeadership
 from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.entries import (
+    partition_fields,
+)
 from ottla.dialects.kafka.error_responses import error_response_in_steps
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.handlers.produce import copy_records
 from ottla.dialects.kafka.leader_hints import add_leader_hints
 from ottla.dialects.kafka.responses import HandlerResult, RequestContext, Settled, map_in_steps
+from ottla.dialects.kafka.served_apis import SERVED_APIS, Wait
 from ottla.engine import Ticket
 from ottla.errors import NotLeaderOrFollower
-from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.produce import ProduceRequest
 
 MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
-
-_NEVER_WAITING: Final = frozenset(
-    {
-        ApiKey.API_VERSIONS,
-        ApiKey.SASL_HANDSHAKE,
-        ApiKey.SASL_AUTHENTICATE,
-        ApiKey.HEARTBEAT,
-        ApiKey.ADD_OFFSETS_TO_TXN,
-        ApiKey.END_TXN,
-        ApiKey.SHARE_ACKNOWLEDGE,
-    }
-)
-_NEEDING_LEASE: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR, ApiKey.FETCH, ApiKey.SHARE_FETCH})
-"""A broker that is cut off from the database must not answer these, or its clients would never find the others."""
-
-_PARTITION_FIELDS: Final[dict[int, tuple[str, str, str, str]]] = {
-    ApiKey.PRODUCE: ("topic_data", "name", "partition_data", "index"),
-    ApiKey.FETCH: ("topics", "topic", "partitions", "partition"),
-    ApiKey.LIST_OFFSETS: ("topics", "name", "partitions", "partition_index"),
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: ("topics", "topic", "partitions", "partition"),
-    ApiKey.DELETE_RECORDS: ("topics", "name", "partitions", "partition_index"),
-    ApiKey.DESCRIBE_PRODUCERS: ("topics", "name", "partition_indexes", ""),
-    ApiKey.SHARE_FETCH: ("topics", "", "partitions", "partition_index"),
-}
-"""For requests to partition leaders: the fields of the topics, a topic's name, its partitions and their numbers."""
 
 
 class ClusterGate(Interceptor):
@@ -71,12 +49,12 @@ class ClusterGate(Interceptor):
         return self._accepts_records()
 
     def on_request(self, exchange: Exchange) -> HandlerResult:
-        api_key, request, is_long = exchange.header.api_key, exchange.request, exchange.context.is_long
-        if api_key in _NEVER_WAITING:
+        api, request, is_long = SERVED_APIS[exchange.header.api_key], exchange.request, exchange.context.is_long
+        if api.waits_for is Wait.NOTHING:
             return None
-        if api_key in _NEEDING_LEASE and not self._lease.is_valid():
+        if api.needs_lease and not self._lease.is_valid():
             return self._handle_when_renewed(exchange)
-        if api_key not in _PARTITION_FIELDS:
+        if api.waits_for is Wait.METADATA:
             return self._handle_when_current(exchange)
         is_served = not is_long and _are_led(self._partitions(exchange))
         if not isinstance(request, ProduceRequest):
@@ -144,7 +122,7 @@ class ClusterGate(Interceptor):
 
     def _partitions(self, exchange: Exchange) -> Iterator[Partition | None]:
         """Yield the partitions that a request names, and None for unknown ones."""
-        topics_field, name_field, partitions_field, number_field = _PARTITION_FIELDS[exchange.header.api_key]
+        topics_field, name_field, partitions_field, number_field = partition_fields(exchange.header.api_key)
         number_of: Any = attrgetter(number_field) if number_field else int
         for requested in getattr(exchange.request, topics_field):
             name, topic_id = getattr(requested, name_field, ""), getattr(requested, "topic_id", b"")

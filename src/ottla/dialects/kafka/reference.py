@@ -10,14 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ottla.dialects.kafka.permissions import PERMISSIONS
-from ottla.dialects.kafka.router import UNANNOUNCED, Route, Router
+from ottla.dialects.kafka.router import Route, Router
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import ALWAYS, API, NEVER, Api
 
 HEAD: Final = """\
 # APIs and versions
 
-This page is generated from `src/ottla/protocol/apis.py` and `src/ottla/dialects/kafka/router.py` by
+This page is generated from `src/ottla/protocol/apis.py` and `src/ottla/dialects/kafka/served_apis.py` by
 `python -m ottla.dialects.kafka.reference docs/reference`.
 
 *Advertised* versions appear in the ApiVersions response; *supported* versions are handled. They differ where clients
@@ -41,13 +41,13 @@ def apis_page() -> str:
 def _served_lines(routes: dict[int, Route]) -> Iterator[str]:
     for key, route in sorted(routes.items()):
         api = API[key]
-        announced = "" if key in UNANNOUNCED else _range(api.announced)
+        announced = _range(api.announced) if SERVED_APIS[key].is_advertised else ""
         served = _range((route.min_version, route.max_version))
         yield f"| {key} | {api.name} | {served} | {announced} | {_flexible(api)} | {_permissions(key)} |\n"
 
 
 def _permissions(key: int) -> str:
-    return ", ".join(f"{one.operation.name} on {one.resource.name.lower()}" for one in PERMISSIONS[key])
+    return ", ".join(f"{one.operation.name} on {one.resource.name.lower()}" for one in SERVED_APIS[key].permissions)
 
 
 def _range(versions: tuple[int, int]) -> str:

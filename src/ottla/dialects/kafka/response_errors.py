@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple, cast, final
 
 from ottla.broker.broker import Broker
-from ottla.config.resource_type import ResourceType
+from ottla.dialects.kafka.entries import (
+    partition_of,
+    topic_of,
+)
 from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder
 from ottla.errors import KafkaError, MemberIdRequired, error_for_code
-from ottla.model import ZERO_TOPIC_ID
 from ottla.protocol.schema import EncodedArray, Message, StructType
 
 MAX_PER_CODE: Final = 20
@@ -80,21 +82,3 @@ def _search_reads(fetched: TopicsEncoder, found: Found) -> None:
 
 def _has_space(found: Found, code: int) -> bool:
     return len(found.setdefault(code, [])) < MAX_PER_CODE
-
-
-def topic_of(item: object, broker: Broker) -> str | None:
-    """Return the topic that an array element names, if any."""
-    if isinstance(item, str):
-        return item
-    if getattr(item, "resource_type", ResourceType.TOPIC) != ResourceType.TOPIC:
-        return None
-    for field in ("name", "topic", "topic_name", "resource_name"):
-        if name := getattr(item, field, None):
-            return str(name)
-    return broker.topic_name(getattr(item, "topic_id", ZERO_TOPIC_ID))
-
-
-def partition_of(item: object) -> int | None:
-    """Return the partition number of an array element, if it has one."""
-    candidates = (item, *(getattr(item, field, None) for field in ("index", "partition", "partition_index")))
-    return next((number for number in candidates if isinstance(number, int)), None)

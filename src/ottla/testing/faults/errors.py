@@ -11,9 +11,14 @@ from ottla.broker.broker import Broker
 from ottla.broker.fetch.plan import NOT_SENT
 from ottla.broker.partition import unknown_read
 from ottla.dialects.kafka.admission import Exchange
+from ottla.dialects.kafka.entries import (
+    TOPIC_ARRAYS,
+    partition_of,
+    topic_of,
+)
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
-from ottla.dialects.kafka.response_errors import partition_of, topic_of
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import (
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,
@@ -22,14 +27,12 @@ from ottla.errors import (
     LeaderNotAvailable,
     RebootstrapRequired,
 )
-from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
 from ottla.protocol.schema import Message
 from ottla.testing.faults.targets import (
     EVERYTHING,
-    TOPIC_ARRAYS,
     Selector,
     arrays,
     partition_array,
@@ -45,24 +48,6 @@ _REQUEST_ERRORS: Final = (
     RebootstrapRequired,
 )
 """The errors that Fetch and Metadata report at the top level."""
-_DIVISIBLE: Final = frozenset(
-    {
-        ApiKey.PRODUCE,
-        ApiKey.LIST_OFFSETS,
-        ApiKey.OFFSET_COMMIT,
-        ApiKey.TXN_OFFSET_COMMIT,
-        ApiKey.CREATE_TOPICS,
-        ApiKey.DELETE_TOPICS,
-        ApiKey.CREATE_PARTITIONS,
-        ApiKey.DELETE_RECORDS,
-        ApiKey.OFFSET_FOR_LEADER_EPOCH,
-        ApiKey.DESCRIBE_CONFIGS,
-        ApiKey.ALTER_CONFIGS,
-        ApiKey.INCREMENTAL_ALTER_CONFIGS,
-        ApiKey.DESCRIBE_PRODUCERS,
-    }
-)
-"""APIs whose topics and partitions succeed or fail independently."""
 
 
 def needs_target(request: Message, error: KafkaError) -> bool:
@@ -81,7 +66,7 @@ def inject(exchange: Exchange, request: Message, selector: Selector, error: Kafk
             return partial(_fail_metadata, version, selector, error)
         request.max_wait_ms = 0
         return partial(_fail_fetch, broker, version, selector, error)
-    if selector == EVERYTHING or exchange.header.api_key not in _DIVISIBLE:
+    if selector == EVERYTHING or not SERVED_APIS[exchange.header.api_key].is_divisible:
         return error_response(request, version, error)
     selected = _extract(request, selector, broker)
     if getattr(request, "acks", None) == 0:

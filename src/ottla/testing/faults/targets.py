@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
-from ottla.dialects.kafka.response_errors import partition_of, topic_of
+from ottla.dialects.kafka.entries import (
+    PARTITION_ARRAYS,
+    TOPIC_ARRAYS,
+    partition_of,
+    topic_of,
+)
 from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.schema import Message, Struct, StructType
-
-TOPIC_ARRAYS: Final = frozenset(
-    {"topics", "topic_data", "topic_names", "topic_partitions", "v3_and_below_topics", "resources"}
-)
-PARTITION_ARRAYS: Final = frozenset({"partitions", "partition_data", "partition_indexes", "partition_responses"})
 
 
 class Target(NamedTuple):

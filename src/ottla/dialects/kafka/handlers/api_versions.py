@@ -1,4 +1,4 @@
-"""ApiVersions: the supported APIs, from the router's table, and the enabled features.
+"""ApiVersions: the supported APIs, from `served_apis`, and the enabled features.
 
 For an unsupported version the session responds in version 0, with the range that the client can retry with (KIP-511).
 """
@@ -6,11 +6,11 @@ For an unsupported version the session responds in version 0, with the range tha
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from typing import Final
 
 from ottla.broker.metadata.features import SUPPORTED_FEATURES
-from ottla.dialects.kafka.responses import Handler, RequestContext
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.errors import InvalidRequest, RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.api_versions import (
@@ -27,25 +27,25 @@ ZERO_LEVELS_FROM_VERSION: Final = 4
 """Older clients reject a minimum level of 0, so such features are omitted for them."""
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
+_ADVERTISED: Final = [
+    ApiVersion(api_key=key, min_version=API[key].announced[0], max_version=API[key].announced[1])
+    for key in sorted(SERVED_APIS)
+    if SERVED_APIS[key].is_advertised
+]
 
 
-def handler_for(served: Sequence[ApiVersion]) -> Handler:
-    """Return a handler that advertises these version ranges."""
-
-    def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsResponse:
-        version = context.api_version
-        if version >= SOFTWARE_FROM_VERSION and not _names_its_software(request):
-            return ApiVersionsResponse(error_code=InvalidRequest.code)
-        if version >= CLUSTER_FROM_VERSION:
-            error_code = _check_address(request, context)
-            if error_code:
-                return ApiVersionsResponse(error_code=error_code)
-        response = ApiVersionsResponse(api_keys=list(served))
-        if version >= SOFTWARE_FROM_VERSION:
-            _add_features(response, context)
-        return response
-
-    return handle
+def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsResponse:
+    version = context.api_version
+    if version >= SOFTWARE_FROM_VERSION and not _names_its_software(request):
+        return ApiVersionsResponse(error_code=InvalidRequest.code)
+    if version >= CLUSTER_FROM_VERSION:
+        error_code = _check_address(request, context)
+        if error_code:
+            return ApiVersionsResponse(error_code=error_code)
+    response = ApiVersionsResponse(api_keys=list(_ADVERTISED))
+    if version >= SOFTWARE_FROM_VERSION:
+        _add_features(response, context)
+    return response
 
 
 def unsupported_version() -> ApiVersionsResponse:
