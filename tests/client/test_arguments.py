@@ -18,6 +18,7 @@ from ottla.client import (
     TopicPartition,
     sync,
 )
+from ottla.client.admin import NewTopic
 from ottla.commitlog import CommitLog, read_log
 from ottla.errors import UnknownTopicOrPartition
 
@@ -121,3 +122,32 @@ def test_decode_refuses_an_isolation_level_that_it_would_ignore():
 
 def test_a_property_in_bytes_is_decoded():
     assert ClientProperties({"client.id": b"shop"}).get("client.id") == "shop"
+
+
+@pytest.mark.parametrize("kind", [sync.Consumer, sync.ShareConsumer])
+def test_a_subscription_that_can_never_match_is_refused(ottla_broker, kind):
+    with kind(ottla_broker.address, group="g") as consumer:
+        for name in ("orders,payments", "^orders.*", ""):
+            with pytest.raises(ValueError, match="not a topic name"):
+                consumer.subscribe(name)
+
+
+def test_an_oversized_topic_name_does_not_break_metadata_refreshes(ottla_broker):
+    with sync.Admin(ottla_broker.address) as admin:
+        with pytest.raises(ValueError, match="exceeds the limit"):
+            admin.list_offsets({("x" * 40_000, 0): 0})
+        assert admin.groups.list_groups() == []
+
+
+def test_counts_that_contradict_the_assignments_are_refused():
+    assert NewTopic("orders", 1, 1, assignments={0: [1]}).partitions == 1
+    with pytest.raises(ValueError, match="contradicts"):
+        NewTopic("orders", 5, assignments={0: [1]})
+
+
+def test_a_fetch_limit_of_zero_still_returns_a_batch(ottla_broker):
+    ottla_broker.produce("orders", b"coffee")
+    settings = FetchSettings(max_partition_fetch_bytes=0, auto_offset_reset="earliest")
+    with sync.Consumer(ottla_broker.address, settings=settings) as consumer:
+        consumer.assign_topics("orders")
+        assert consumer.next_record(30_000).value == b"coffee"

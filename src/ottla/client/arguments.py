@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import TypeAlias
 
@@ -23,6 +24,15 @@ HeadersLike: TypeAlias = Iterable[tuple[str, bytes | str | None]] | Mapping[str,
 def flatten_topics(arguments: Iterable[Topics]) -> list[str]:
     """Accept both `subscribe("a", "b")` and, as in other clients, `subscribe(["a", "b"])`."""
     return [name for argument in arguments for name in ([argument] if isinstance(argument, str) else argument)]
+
+
+def subscribed_topics(arguments: Iterable[Topics]) -> list[str]:
+    """Like `flatten_topics`. Raises `ValueError` for an illegal name, for which a member would wait forever."""
+    names = flatten_topics(arguments)
+    for name in names:
+        if not re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name):
+            raise ValueError(f"{name!r} is not a topic name; expected up to 249 letters, digits, '.', '_' and '-'")
+    return names
 
 
 def flatten_partitions(arguments: Iterable[Partitions]) -> list[TopicPartition]:

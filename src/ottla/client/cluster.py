@@ -44,10 +44,12 @@ from ottla.protocol.messages.metadata import (
     MetadataResponse,
     MetadataResponseTopic,
 )
+from ottla.protocol.primitives import EncodeError
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
+MAX_STRING_BYTES: Final = 32_767
 SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 
@@ -378,8 +380,11 @@ class Cluster:
         return self._names.get(topic_id)
 
     def want(self, topics: Iterable[str]) -> None:
-        """Include these topics in future refreshes."""
-        self._wanted.update(topics)
+        """Include these topics in future refreshes. Raises `EncodeError` for a name that would make them all fail."""
+        for name in topics:
+            if name not in self._wanted and (size := len(name.encode())) > MAX_STRING_BYTES:
+                raise EncodeError(f"a topic name of {size} bytes exceeds the limit of {MAX_STRING_BYTES}")
+            self._wanted.add(name)
 
     async def topic(self, name: str, patience_ms: float | None = None) -> TopicInfo:
         """Return a topic's metadata, fetching it if necessary.
@@ -390,7 +395,7 @@ class Cluster:
         patience = self.settings.api_timeout_ms if patience_ms is None else patience_ms
         deadline = loop.time() + patience / 1000
         attempt = 0
-        self._wanted.add(name)
+        self.want([name])
         while (topic := self.topics.get(name)) is None or not topic.partitions:
             if attempt:
                 error = self.topic_errors.get(name) or UnknownTopicOrPartition(f"topic {name!r} does not exist")
@@ -420,7 +425,7 @@ class Cluster:
         self.check_open()
         tasks: set[asyncio.Task[None]] = set()
         for name in names:
-            self._wanted.add(name)
+            self.want([name])
             if name not in self.topics or not self.topics[name].partitions:
                 tasks.add(self._lookups.get(name) or self._schedule_lookup(name))
         for task in tasks:

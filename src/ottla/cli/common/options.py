@@ -278,7 +278,7 @@ def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int
     has_timeout = patience_ms is not None or properties.get("default.api.timeout.ms") is not None
     patience_ms = 5_000 if patience_ms is None else patience_ms
     defaults = ClusterSettings(
-        connection=ConnectionSettings(client_id=CLIENT_ID, connect_timeout_ms=patience_ms),
+        connection=ConnectionSettings(client_id=CLIENT_ID, connect_timeout_ms=max(1, patience_ms)),
         api_timeout_ms=patience_ms,
         failover_timeout_ms=0 if has_timeout else 30_000,  # Kafka needs 9 s to notice a dead broker
         allow_auto_create_topics=allow_auto_create_topics,

@@ -91,6 +91,11 @@ class NewTopic:
 
     def __post_init__(self) -> None:
         check_fields(self)
+        if self.assignments and (
+            self.partitions not in (BROKER_DEFAULT, len(self.assignments))
+            or self.replication_factor not in (BROKER_DEFAULT, *map(len, self.assignments.values()))
+        ):
+            raise ValueError("partitions or replication_factor contradicts assignments; omit the two counts")
 
 
 class CreatedTopic(NamedTuple):

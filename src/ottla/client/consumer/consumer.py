@@ -17,7 +17,14 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from ottla.client.arguments import Partitions, Topics, flatten_partitions, flatten_topics, poll_timeout_ms
+from ottla.client.arguments import (
+    Partitions,
+    Topics,
+    flatten_partitions,
+    flatten_topics,
+    poll_timeout_ms,
+    subscribed_topics,
+)
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
@@ -235,10 +242,10 @@ class Consumer:
             listener: Notified of assignment changes.
 
         Raises:
-            ValueError: There is no group, neither topic nor pattern, or the protocol does not support patterns.
+            ValueError: There is no group, neither topic nor pattern, an illegal name, or an unsupported pattern.
         """
         self._check_open()
-        await self._require_group().subscribe(flatten_topics(topics), pattern, listener or RebalanceListener())
+        await self._require_group().subscribe(subscribed_topics(topics), pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Auto-commit if enabled and leave the group. Pending polls raise `NotAssigned`."""

@@ -158,7 +158,7 @@ class Fetcher:
                 must_find = must_find or state.is_drained
                 must_drain = True
             elif source not in self._fetching and not state.is_paused and state.has_position:
-                if state.buffered_bytes >= self._settings.max_partition_fetch_bytes:
+                if state.buffered_bytes >= (self._settings.max_partition_fetch_bytes or 1):
                     full.add(source)
                 else:
                     due[source][state.partition] = self._fetch_position(state)

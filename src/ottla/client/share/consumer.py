@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Self
 
-from ottla.client.arguments import Topics, flatten_topics, poll_timeout_ms
+from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.cluster import Cluster, ClusterSettings
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.serializers import Deserializer
@@ -120,11 +120,11 @@ class ShareConsumer:
             *topics: Topic names, or lists of them. The topics need not exist yet.
 
         Raises:
-            ValueError: No topic is given.
+            ValueError: No topic is given, or a name is illegal.
             TypeError: A name is not a string.
         """
         self._check_open()
-        names = flatten_topics(topics)
+        names = subscribed_topics(topics)
         if not names:
             raise ValueError("subscribe needs at least one topic")
         self._member.subscribe(names)
