@@ -10,7 +10,6 @@ import signal
 import pytest
 
 pytest.register_assert_rewrite(
-    "tests.support",
     "tests.client.producer.transaction_conformance",
     "tests.engine.conformance",
     "tests.client.share_conformance",
