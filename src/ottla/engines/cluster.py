@@ -59,6 +59,7 @@ class ClusterEngine:
             cache.open()
             self._cleanup.callback(cache.close)
             self.log = ClusterLog(config, self._clock, self._offload, services, cache)
+            self.health.add_check(self.log.problems)
             self._cleanup.push_async_callback(self.log.close)
             self.control = ControlPlane(config, self._offload, services, self.log)
             self._cleanup.push_async_callback(self.control.close)

@@ -7,6 +7,7 @@ import functools
 from uuid import uuid4
 
 from ottla.broker.runtime.loop import LoopOffload
+from ottla.cluster.data import history, manifest, pager
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.log import ClusterLog
 from ottla.cluster.ownership import Assignment, assign_partitions
@@ -22,6 +23,7 @@ from tests.support.batches import writable_batch
 from tests.support.polling import until
 
 TP, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
+BUDGET = "ottla.cluster.inline.bytes.per.second"
 LARGE = b"x" * 300_000
 """Too large to be committed inline."""
 
@@ -29,6 +31,18 @@ LARGE = b"x" * 300_000
 def on_loop(test):
     """Run a coroutine test on the event loop of its `cluster` fixture."""
     return functools.wraps(test)(lambda **fixtures: fixtures["cluster"].run(test(**fixtures)))
+
+
+def use_small_pages(patch):
+    """Keep one segment row in memory, and the others in pages of three."""
+    for module in (manifest, pager):
+        patch.setattr(module, "RESIDENT_ROWS", 1)
+    for module in (history, pager):
+        patch.setattr(module, "PAGE_ROWS", 3)
+
+
+def transactional(producer_id):
+    return {"producer_id": producer_id, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
 
 
 def topic_id(partition):

@@ -11,20 +11,28 @@ import pytest
 from ottla.cluster.data import maintenance, packer, sealer
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.ownership import delete_topics
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import Pending, Shard
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, OFFSETS_TOPIC, TopicPartition
 from ottla.records.compression import Codec
-from tests.cluster.data.harness import LARGE, OTHER, TP, completed, durable, on_loop, topic_id
+from tests.cluster.data.harness import (
+    BUDGET,
+    LARGE,
+    OTHER,
+    TP,
+    completed,
+    durable,
+    on_loop,
+    topic_id,
+    transactional,
+    use_small_pages,
+)
 from tests.support.polling import until
 
 COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}), min_cleanable_dirty_ratio=0.0)
 DAY = 86_400
-
-
-def transactional(producer_id):
-    return {"producer_id": producer_id, "producer_epoch": 0, "base_sequence": 0, "is_transactional": True}
 
 
 @on_loop
@@ -142,8 +150,9 @@ async def test_a_damaged_segment_gives_a_storage_error_until_it_is_repaired(clus
     await (node.store.delete([key]) if "exist" in message else node.store.put(key, data.replace(b"value", b"VALUE")))
     with pytest.raises(KafkaStorageError, match=message):
         await node.values()
+    assert [(problem.kind, problem.subject) for problem in node.log.problems()] == [("corruption", key)]
     await node.store.put(key, data)
-    assert await node.values() == [b"value"]
+    assert await node.values() == [b"value"] and not list(node.log.problems())
 
 
 @on_loop
@@ -309,6 +318,7 @@ async def test_a_deleted_topic_is_collected_after_the_delay(cluster):
 async def test_all_jobs_race_with_appends_handovers_and_crashes(cluster, monkeypatch, caplog, seed):
     """Keys are unique, so compaction must keep every record."""
     monkeypatch.setattr(maintenance, "TICK_SECONDS", 0.01)
+    use_small_pages(monkeypatch)
     policy = frozenset({"compact", "delete"} if seed % 2 else {"delete"})
     cluster.config = COMPACTED._replace(cleanup_policy=policy, segment_bytes=400_000, retention_ms=-1)
     chance, partitions = random.Random(seed), [TP, OTHER, TopicPartition(OFFSETS_TOPIC, 0)]
@@ -316,6 +326,7 @@ async def test_all_jobs_race_with_appends_handovers_and_crashes(cluster, monkeyp
     node = await cluster.start(*partitions)
     for _ in range(6):
         node.jobs.sealer.recent_capacity_bytes = 500_000
+        node.log.apply_settings(BrokerConfig.from_properties({BUDGET: chance.choice(["0", "200000", "9000000"])}))
         node.log.start_maintenance()
         for _ in range(40):
             partition, key = chance.choice(partitions), chance.randbytes(8)

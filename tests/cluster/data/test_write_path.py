@@ -8,9 +8,8 @@ from ottla.cluster.data import inline_budget, uploader, writer
 from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.config.broker_config import BrokerConfig
 from ottla.testing.clock import ManualClock
-from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop
+from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop
 
-BUDGET = "ottla.cluster.inline.bytes.per.second"
 RATE = 8 << 20
 
 

@@ -6,20 +6,31 @@ import asyncio
 import logging
 import os
 from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from ottla.clock import Clock
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
-from ottla.cluster.errors import ClusterError
+from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.store import ObjectStore
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.storage.remote import SealedSegment
 
-MAX_DOWNLOADS: Final = 8
+MAX_DOWNLOADS: Final = 12
+READ_AHEAD_BLOCKS: Final = 8
+"""Also the number of running downloads at which reading ahead pauses, so that it delays no other read."""
+UNREAD_SECONDS: Final = 30
+"""After this long, the consumer for which a block was read ahead is assumed to be gone."""
+CORRUPTION_SECONDS: Final = 3600
+"""How long a corrupt block is reported after the last attempt to read it. It may have been deleted since."""
+MAX_CORRUPT_BLOCKS: Final = 100
 MAX_BLOCKS: Final = 20_000
 """Bounds the memory and inodes that the blocks of tiny segments take."""
 
@@ -31,17 +42,24 @@ _log = logging.getLogger(__name__)
 class BlockCache:
     """Objects never change, so blocks stay valid across leader changes."""
 
-    def __init__(self, store: ObjectStore, directory: CacheDirectory, offload: Offload, capacity_bytes: int) -> None:
+    def __init__(
+        self, store: ObjectStore, directory: CacheDirectory, clock: Clock, offload: Offload, capacity_bytes: int
+    ) -> None:
         self.capacity_bytes = capacity_bytes
         self.size_bytes = 0
         self._store = store
         self._directory = directory
+        self._clock = clock
         self._offload = offload
         self._tasks = Tasks(lambda error: _log.error("a download failed unexpectedly", exc_info=error))
         self._blocks: OrderedDict[_BlockKey, tuple[str, int]] = OrderedDict()
         """The path and size of each block."""
         self._downloads: dict[_BlockKey, Ticket] = {}
         self._free_slot: Ticket | None = None
+        self._unread: OrderedDict[_BlockKey, tuple[float, int]] = OrderedDict()
+        """The request time and size of blocks that were read ahead, oldest first."""
+        self._unread_bytes = 0
+        self._corrupt: OrderedDict[_BlockKey, tuple[float, str]] = OrderedDict()
         self._last_failure = ""
 
     def read(self, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
@@ -62,10 +80,33 @@ class BlockCache:
                 raise
         return b"".join(parts)
 
-    def read_ahead(self, sealed: SealedSegment, position: int) -> None:
-        """Start downloading the block at `position`, unless that could delay other reads."""
-        if position < sealed.log_bytes and len(self._downloads) < MAX_DOWNLOADS // 2:
-            self._request(sealed, position // BLOCK_BYTES)
+    def read_ahead(self, sealed: SealedSegment, number: int, upcoming: Iterable[tuple[SealedSegment, int]]) -> None:
+        """Start downloading what follows a block that was just read.
+
+        That is one block at first, and more once the consumer has reached a block that was read ahead. Unread blocks
+        take at most a quarter of the cache, or many consumers would evict each other's.
+        """
+        now = self._clock.monotonic()
+        is_sequential = self._forget_unread((sealed.object_key, number))
+        while self._unread and next(iter(self._unread.values()))[0] < now - UNREAD_SECONDS:
+            self._forget_unread(next(iter(self._unread)))
+        for segment, block in islice(upcoming, READ_AHEAD_BLOCKS if is_sequential else 1):
+            key, size_bytes = (segment.object_key, block), min(segment.object_bytes, BLOCK_BYTES)
+            if len(self._downloads) >= READ_AHEAD_BLOCKS or self._unread_bytes + size_bytes > self.capacity_bytes // 4:
+                return
+            if key not in self._unread and self._request(segment, block) is not None:
+                self._unread[key] = now, size_bytes
+                self._unread_bytes += size_bytes
+
+    def _forget_unread(self, key: _BlockKey) -> bool:
+        _, size_bytes = self._unread.pop(key, (0, 0))
+        self._unread_bytes -= size_bytes
+        return size_bytes > 0
+
+    def problems(self) -> Iterator[Problem]:
+        for (object_key, _), (failed_at, error) in self._corrupt.items():
+            if self._clock.monotonic() - failed_at < CORRUPTION_SECONDS:
+                yield Problem("corruption", object_key, f"cannot read old records: {error}; run `ottla cluster check`")
 
     async def close(self) -> None:
         self._tasks.cancel()
@@ -94,10 +135,15 @@ class BlockCache:
             with suppress(OSError):
                 os.remove(path)
             failure = KafkaStorageError(str(error))
+            if isinstance(error, CorruptData):
+                self._corrupt[key] = self._clock.monotonic(), str(error)
+                if len(self._corrupt) > MAX_CORRUPT_BLOCKS:
+                    self._corrupt.popitem(last=False)
             if str(error) != self._last_failure:  # consumers retry at once
                 self._last_failure = str(error)
                 _log.error("cannot read old records: %s", error)
         else:
+            self._corrupt.pop(key, None)
             self._blocks[key] = path, len(block)
             self.size_bytes += len(block)
             while self.size_bytes > self.capacity_bytes or len(self._blocks) > MAX_BLOCKS:

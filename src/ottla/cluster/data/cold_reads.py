@@ -7,12 +7,16 @@ repeats the operation after the download.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Final
 
 from ottla.cluster.data.block_cache import BlockCache
+from ottla.cluster.data.history import Page
+from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.segments import BLOCK_BYTES
-from ottla.engine import AbortedTransaction, ReadLimit, ReadResult, TimestampOffset
+from ottla.cluster.data.segments import BLOCK_BYTES, block_count
+from ottla.engine import AbortedTransaction, Pending, ReadLimit, ReadResult, TimestampOffset
 from ottla.model import MAX_TIMESTAMP
 from ottla.storage.remote import RemoteSegment, SealedSegment, find_aborted, offset_for_timestamp
 
@@ -23,7 +27,8 @@ _SEGMENT_OVERHEAD_BYTES: Final = 4096
 class ColdReader:
     """Every method may raise `Pending` or `OSError`."""
 
-    def __init__(self, blocks: BlockCache) -> None:
+    def __init__(self, blocks: BlockCache, pager: Pager) -> None:
+        self._pager = pager
         self._blocks = blocks
         self._opened: OrderedDict[SealedSegment, RemoteSegment] = OrderedDict()
         self._memory_bytes = 0
@@ -34,7 +39,7 @@ class ColdReader:
         short = ReadLimit(min(limit.max_bytes, BLOCK_BYTES), limit.up_to_offset, limit.at_least_one_batch)
         if not limit.max_bytes and not limit.at_least_one_batch:
             return ReadResult((), 0, is_behind=True)
-        for sealed in partition.remote_segments(offset):
+        for sealed in self._pager.remote_segments(partition, offset):
             segment = self._open(sealed)
             found = segment.locate(offset, short)
             if found is None:
@@ -43,18 +48,37 @@ class ColdReader:
                 return ReadResult((), 0, None if found.is_first_batch_partial else (), found.available_bytes)
             data = self._blocks.read(sealed, found.position, found.size_bytes)
             end = found.position + found.size_bytes
-            self._blocks.read_ahead(sealed, end + BLOCK_BYTES // 2)
-            aborted = aborted_transactions(partition, offset, segment.offset_after(end))
+            number = (end - 1) // BLOCK_BYTES
+            self._blocks.read_ahead(sealed, number, self._blocks_after(partition, sealed, number))
+            aborted = self.aborted_transactions(partition, offset, segment.offset_after(end))
             is_behind = sealed.end_offset < limit.up_to_offset or found.size_bytes < found.available_bytes
             return ReadResult((data,), len(data), aborted, found.available_bytes, is_behind)
         return partition.log.read(partition.local_start, limit)
+
+    def _blocks_after(
+        self, partition: LedPartition, sealed: SealedSegment, number: int
+    ) -> Iterator[tuple[SealedSegment, int]]:
+        """Yield the blocks that a consumer needs after this one, in order."""
+        yield from ((sealed, later) for later in range(number + 1, block_count(sealed)))
+        with suppress(Pending):  # the next page of rows is on its way
+            for following in self._pager.remote_segments(partition, sealed.end_offset):
+                indexes = following.log_bytes // BLOCK_BYTES
+                yield from ((following, one) for one in (*range(indexes, block_count(following)), *range(indexes)))
+
+    def aborted_transactions(
+        self, partition: LedPartition, first_offset: int, up_to_offset: int
+    ) -> list[AbortedTransaction]:
+        """See `RecordLog.aborted_transactions`. A marker may be many segments later, so the rows hold the indexes."""
+        remote = self._pager.remote_segments(partition, first_offset, lambda page: page.has_aborted)
+        return find_aborted(remote, partition.log, first_offset, up_to_offset)
 
     def offset_for_timestamp(self, partition: LedPartition, timestamp_ms: int) -> TimestampOffset | None:
         """See `RecordLog.offset_for_timestamp`."""
         if timestamp_ms == MAX_TIMESTAMP:
             return self._find_newest(partition)
         start = partition.log.log_start_offset
-        for sealed in partition.remote_segments(start) if timestamp_ms >= 0 else ():
+        remote = self._pager.remote_segments(partition, start, lambda page: page.max_timestamp_ms >= timestamp_ms)
+        for sealed in remote if timestamp_ms >= 0 else ():
             if sealed.max_timestamp_ms >= timestamp_ms:
                 found = self._open(sealed).find_timestamp(timestamp_ms, start)
                 if found is not None:
@@ -69,12 +93,19 @@ class ColdReader:
         def is_better(timestamp_ms: int, offset: int) -> bool:
             return best is None or (timestamp_ms, -offset) > (best.timestamp_ms, -best.offset)
 
-        for sealed in sorted(partition.remote_segments(start), key=lambda sealed: -sealed.max_timestamp_ms):
-            if not is_better(sealed.max_timestamp_ms, sealed.base_offset):
-                break
-            found = self._open(sealed).find_max_timestamp(start)
-            if found is not None and is_better(found.timestamp_ms, found.offset):
-                best = found
+        def search(candidates: Iterable[Page | SealedSegment]) -> None:
+            nonlocal best
+            for one in sorted(candidates, key=lambda one: -one.max_timestamp_ms):
+                if not is_better(one.max_timestamp_ms, one.base_offset):
+                    break
+                if isinstance(one, Page):
+                    search(self._pager.rows(partition, one))
+                elif one.base_offset < partition.local_start:
+                    found = self._open(one).find_max_timestamp(start)
+                    if found is not None and is_better(found.timestamp_ms, found.offset):
+                        best = found
+
+        search([*self._pager.remote_pages(partition, start), *partition.sealed])
         return best
 
     def _open(self, sealed: SealedSegment) -> RemoteSegment:
@@ -90,11 +121,6 @@ class ColdReader:
         self._opened[sealed] = segment
         self._memory_bytes += _memory_bytes(sealed)
         return segment
-
-
-def aborted_transactions(partition: LedPartition, first_offset: int, up_to_offset: int) -> list[AbortedTransaction]:
-    """See `RecordLog.aborted_transactions`. A marker may be many segments later, so the rows hold the indexes."""
-    return find_aborted(partition.remote_segments(first_offset), partition.log, first_offset, up_to_offset)
 
 
 def _memory_bytes(sealed: SealedSegment) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import (
     delete_segments,
@@ -27,6 +28,10 @@ from ottla.storage.remote import Eligible, LogContext, SealedSegment, Segment, S
 MAX_DIRTY_SEGMENTS: Final = 256
 """Per pass, because a pass keeps its input files open."""
 SCAN_POLL_SECONDS: Final = 0.1
+RETRY_SECONDS: Final = 600
+RECHECK_SECONDS_PER_ROW: Final = 1
+MAX_RECHECK_SECONDS: Final = 3600
+"""Assessing a partition reads all rows of its history, so a long one is assessed less often."""
 
 _log = logging.getLogger(__name__)
 
@@ -34,27 +39,45 @@ _log = logging.getLogger(__name__)
 class Compactor:
     """Compacts one partition at a time, which must fit on the local disk."""
 
-    def __init__(self, writer: LeaseWriter, store: ObjectStore, context: LogContext, cache: CacheDirectory) -> None:
+    def __init__(
+        self, writer: LeaseWriter, store: ObjectStore, pager: Pager, context: LogContext, cache: CacheDirectory
+    ) -> None:
         self._writer = writer
         self._store = store
+        self._pager = pager
         self._context = context
         self._cache = cache
 
     async def compact(self, partitions: Iterable[LedPartition], settings: BrokerConfig) -> None:
         """Run one pass over each eligible partition, the dirtiest first."""
-        ratios = {partition: found.ratio for partition in partitions if (found := self._assess(partition))}
+        now = self._context.clock.monotonic()
+        ratios: dict[LedPartition, float] = {}
+        for partition in [one for one in partitions if _may_compact(one) and one.next_compaction_at <= now]:
+            has_history = bool(partition.history.end_offset)
+            async with self._pager.all_resident(partition):
+                if eligible := self._assess(partition):
+                    ratios[partition] = eligible.ratio
+                    continue
+                partition.compaction_failure = None
+                if has_history:
+                    delay = min(len(partition.sealed) * RECHECK_SECONDS_PER_ROW, MAX_RECHECK_SECONDS)
+                    partition.next_compaction_at = now + delay
         for partition in sorted(ratios, key=ratios.__getitem__, reverse=True):
-            eligible = self._assess(partition)
-            if eligible is None:
-                continue
-            directory = self._cache.new_path("compaction")
-            try:
-                await self._run_pass(partition, eligible, directory, settings)
-            except (CorruptData, KafkaError, OSError) as error:
-                partition.is_uncleanable = True
-                _log.error("%s is uncleanable until its leader changes: %s", partition.log.partition, error)
-            finally:
-                self._cache.remove_later(directory)
+            async with self._pager.all_resident(partition):
+                if eligible := self._assess(partition):
+                    await self._try_pass(partition, eligible, settings)
+
+    async def _try_pass(self, partition: LedPartition, eligible: Eligible, settings: BrokerConfig) -> None:
+        directory = self._cache.new_path("compaction")
+        try:
+            await self._run_pass(partition, eligible, directory, settings)
+            partition.compaction_failure = None
+        except (CorruptData, KafkaError, OSError) as error:
+            partition.compaction_failure = f"{partition.log.partition} cannot be compacted: {error}"
+            partition.next_compaction_at = self._context.clock.monotonic() + RETRY_SECONDS
+            _log.error("%s; retrying in %d s", partition.compaction_failure, RETRY_SECONDS)
+        finally:
+            self._cache.remove_later(directory)
 
     def _assess(self, partition: LedPartition) -> Eligible | None:
         if not _may_compact(partition):
@@ -156,7 +179,7 @@ class Compactor:
 
 
 def _may_compact(partition: LedPartition) -> bool:
-    return partition.is_serving and partition.log.config.is_compacted and not partition.is_uncleanable
+    return partition.is_serving and partition.log.config.is_compacted
 
 
 async def _step(compaction: SegmentCompaction) -> tuple[list[SealedSegment], Segment] | None:

@@ -8,6 +8,7 @@ from uuid import UUID
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.loader import Loader
 from ottla.cluster.data.maintenance import Maintenance
+from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import advance_log_start
@@ -35,7 +36,8 @@ class Leadership:
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
         self.committer = Committer(resources, self.writer, self.tasks)
-        self.maintenance = Maintenance(resources, self.writer, self.committer, self.serving.values())
+        self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)
+        self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
         self._loader = Loader(resources, self.writer, self.tasks, self.serving)
 
     def lead(self, partition: TopicPartition) -> Ticket | None:
@@ -67,7 +69,7 @@ class Leadership:
         """Commit a new log start offset. If an earlier change is in progress, return its ticket instead."""
 
         async def commit() -> None:
-            await advance_log_start(self.writer, led, before_offset)
+            await advance_log_start(self.writer, self.pager, led, before_offset)
             led.finish_start_change()
 
         if led.start_change is None:
@@ -116,4 +118,5 @@ class Leadership:
         self._loader.close()
         for partition in [*self.serving, *self._draining]:
             self.drop(partition, NotLeaderOrFollower())
+        self.pager.close()
         self.committer.close()

@@ -111,7 +111,7 @@ class Loader:
                         cache.remove_later(load.directory)
 
     async def _attempt(self, loads: Sequence[_Load]) -> None:
-        manifests = await self._read_manifests([load.key for load in loads])
+        manifests = await self._read_manifests(loads)
         internal: dict[_Load, Manifest] = {}
         others: dict[_Load, Manifest] = {}
         for load in loads:
@@ -128,11 +128,12 @@ class Loader:
         for group in filter(None, (internal, others)):  # coordinators first
             await self._restore(group)
 
-    async def _read_manifests(self, keys: Sequence[PartitionKey]) -> dict[PartitionKey, Manifest]:
+    async def _read_manifests(self, loads: Sequence[_Load]) -> dict[PartitionKey, Manifest]:
+        keys, paged = [load.key for load in loads], {load.key for load in loads if not load.is_internal}
         unused_lease = self._writer.lease if self.resigned.isdisjoint(keys) else None
         async with self._session.use(MANIFEST_TIMEOUT_SECONDS) as connection:
             await connection.execute("begin isolation level repeatable read")
-            manifests = await read_manifests(connection, keys, unused_lease)
+            manifests = await read_manifests(connection, keys, unused_lease, paged)
             await connection.execute("commit")
             await self._writer.confirm_reads(connection)
         return manifests

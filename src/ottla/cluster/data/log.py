@@ -9,7 +9,7 @@ from uuid import UUID
 from ottla.clock import Clock
 from ottla.cluster.data.block_cache import BlockCache
 from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.cluster.data.cold_reads import ColdReader, aborted_transactions
+from ottla.cluster.data.cold_reads import ColdReader
 from ottla.cluster.data.leadership import Leadership
 from ottla.cluster.data.partition import LedPartition, cache_config
 from ottla.cluster.data.resources import KnownPartition, Resources
@@ -35,6 +35,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, LogDirNotFound, NotLeaderOrFollower, UnknownTopicOrPartition
+from ottla.health import Problem
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, AppendOrigin, TopicId, TopicPartition, TxnMarker
 from ottla.records.compression import Codec
 from ottla.records.validation import ValidatedBatch
@@ -44,14 +45,15 @@ from ottla.storage.remote import LocalStateStore, PartitionLog, cache_context, d
 class ClusterLog:
     """Also the broker's `engine.LogDirectories`, with the cache as the only directory."""
 
+    _cold: ColdReader
+
     def __init__(
         self, config: BrokerConfig, clock: Clock, offload: Offload, services: Services, cache: CacheDirectory
     ) -> None:
         self._context = cache_context(clock, cache.filesystem, offload)
         self._resources = Resources(services, cache, self._context, config)
         self._known = self._resources.known
-        self.blocks = BlockCache(services.store, cache, offload, self._resources.cache_share_bytes)
-        self._cold = ColdReader(self.blocks)
+        self.blocks = BlockCache(services.store, cache, clock, offload, self._resources.cache_share_bytes)
         self._leadership: Leadership | None = None
         self._is_maintained = False
 
@@ -61,6 +63,7 @@ class ClusterLog:
         """Start writing under a new lease, whose row is committed."""
         self.detach()
         self._leadership = Leadership(self._resources, lease, listener)
+        self._cold = ColdReader(self.blocks, self._leadership.pager)
         if self._is_maintained:
             self.start_maintenance()
 
@@ -85,6 +88,12 @@ class ClusterLog:
         self._is_maintained = True
         if self.leadership is not None:
             self.leadership.maintenance.start(self.leadership.tasks)
+
+    def problems(self) -> Iterator[Problem]:
+        """A check for `Health`. None of these is an outage of the broker: another would fare no better."""
+        yield from self.blocks.problems()
+        if self.leadership is not None:
+            yield from self.leadership.maintenance.problems()
 
     def apply_settings(self, settings: BrokerConfig) -> None:
         self._resources.settings = settings
@@ -243,11 +252,13 @@ class ClusterLog:
     def aborted_transactions(
         self, partition: TopicPartition, first_offset: int, up_to_offset: int
     ) -> Sequence[AbortedTransaction]:
-        return aborted_transactions(self.led(partition), first_offset, up_to_offset)
+        led = self.led(partition)
+        return self._cold.aborted_transactions(led, first_offset, up_to_offset)
 
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
+        led = self.led(partition)
         try:
-            return self._cold.offset_for_timestamp(self.led(partition), timestamp_ms)
+            return self._cold.offset_for_timestamp(led, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Final
 
 from ottla.cluster.data.collector import Collector
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.compactor import Compactor
 from ottla.cluster.data.packer import Packer
+from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import apply_retention
@@ -17,19 +18,27 @@ from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Backoff, Tasks
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
+from ottla.health import Problem
 
 TICK_SECONDS: Final = 0.5
 BUDGET_INTERVAL_MS: Final = 1000
+SUMMARY_INTERVAL_MS: Final = 1000
 PACK_INTERVAL_MS: Final = 60_000
 COLLECT_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
+REPORT_AFTER_SECONDS: Final = 60
 
 
 class Maintenance:
     """Runs each job in its own task. An outage delays a job; any other failure ends the lease."""
 
     def __init__(
-        self, resources: Resources, writer: LeaseWriter, committer: Committer, partitions: Collection[LedPartition]
+        self,
+        resources: Resources,
+        writer: LeaseWriter,
+        committer: Committer,
+        pager: Pager,
+        partitions: Collection[LedPartition],
     ) -> None:
         """`partitions` is a live view of the partitions being served."""
         services, settings = resources.services, resources.settings
@@ -37,11 +46,14 @@ class Maintenance:
         self._clock = resources.context.clock
         self._writer = writer
         self._committer = committer
+        self._pager = pager
         self._partitions = partitions
+        self._failures: dict[str, tuple[float, str]] = {}
+        """Since when each failing job has been failing, and its last error."""
         self._session = services.database.session()
         self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
         self._packer = Packer(writer, services.store, self._session)
-        self._compactor = Compactor(writer, services.store, resources.context, resources.cache)
+        self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
         self.collector = Collector(
             services, self._session, writer.lease, settings.integer("ottla.cluster.delete.delay.ms")
         )
@@ -55,6 +67,7 @@ class Maintenance:
             "the backlog check": (self._limit_backlog, lambda: 0),
             "the inline budget check": (self.adjust_budget, lambda: BUDGET_INTERVAL_MS),
             "packing": (self.pack, lambda: 0 if self._packer.is_behind else PACK_INTERVAL_MS),
+            "summarising old segments": (self.summarise, lambda: SUMMARY_INTERVAL_MS),
             "retention": (self.apply_retention, lambda: retention_ms),
             "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
             "producer expiry": (self.expire_producers, lambda: expiration_ms),
@@ -66,6 +79,14 @@ class Maintenance:
 
     def close(self) -> None:
         self._session.close()
+
+    def problems(self) -> Iterator[Problem]:
+        for name, (since, error) in self._failures.items():
+            if self._clock.monotonic() - since >= REPORT_AFTER_SECONDS:
+                yield Problem("maintenance", name, f"{name} keeps failing: {error}")
+        for partition in self._partitions:
+            if partition.compaction_failure is not None and partition.log.config.is_compacted:
+                yield Problem("compaction", partition.log.partition, partition.compaction_failure)
 
     async def seal(self) -> None:
         await self.sealer.seal(self._partitions)
@@ -82,9 +103,12 @@ class Maintenance:
     async def pack(self) -> None:
         await self._packer.pack(self._partitions)
 
+    async def summarise(self) -> None:
+        await self._pager.summarise(self._partitions)
+
     async def apply_retention(self) -> None:
         for partition in list(self._partitions):
-            await apply_retention(self._writer, partition, self._clock.wall_ms())
+            await apply_retention(self._writer, self._pager, partition, self._clock.wall_ms())
             await asyncio.sleep(0)
 
     async def compact(self) -> None:
@@ -107,6 +131,9 @@ class Maintenance:
                 try:
                     await job()
                 except ServiceError as error:
+                    since, _ = self._failures.get(name, (self._clock.monotonic(), ""))
+                    self._failures[name] = since, str(error)
                     await backoff.wait(error)
                 else:
+                    self._failures.pop(name, None)
                     last_run, backoff, max_wait_ms = self._clock.monotonic(), Backoff(name), float("inf")

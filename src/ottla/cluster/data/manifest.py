@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 from typing import NamedTuple
 from uuid import UUID
 
+from ottla.cluster.data.history import RESIDENT_ROWS
 from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.data.wal import PAGE_ROWS, PartitionKey, Run, decode_directory
 from ottla.cluster.database import Connection
@@ -31,7 +32,7 @@ class StoredRun(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """`segments` and `tail` are in offset order."""
+    """`segments` and `tail` are in offset order. The segments below `history_end` were not read."""
 
     key: PartitionKey
     lease: UUID | None
@@ -42,6 +43,7 @@ class Manifest(NamedTuple):
     checkpoint: bytes | None
     segments: list[SealedSegment]
     tail: list[StoredRun]
+    history_end: int = 0
 
     @property
     def end_offset(self) -> int:
@@ -62,11 +64,15 @@ class Manifest(NamedTuple):
 
 
 async def read_manifests(
-    connection: Connection, keys: Collection[PartitionKey], unused_lease: UUID | None = None
+    connection: Connection,
+    keys: Collection[PartitionKey],
+    unused_lease: UUID | None = None,
+    paged: Container[PartitionKey] = (),
 ) -> dict[PartitionKey, Manifest]:
     """Return the manifests of those partitions that exist. Call this in a snapshot transaction.
 
-    The WAL of `unused_lease`, which is known not to have written to these partitions, is skipped.
+    The WAL of `unused_lease`, which is known not to have written to these partitions, is skipped. Of the `paged`
+    partitions, only the newest segments are read.
     """
     wanted = "join unnest($1::bytea[], $2::integer[]) as wanted (topic_id, number) using (topic_id, number)"
     columns = [key[0] for key in keys], [key[1] for key in keys]
@@ -77,18 +83,32 @@ async def read_manifests(
             from partition {wanted}""",
         *columns,
     ):
-        manifests[topic_id, number] = Manifest._make([(topic_id, number), *fields, [], []])
+        manifests[topic_id, number] = Manifest._make([(topic_id, number), *fields, [], [], 0])
         leases.update(tail_leases)
-    segments = f"select topic_id, number, {COLUMNS} from segment {wanted} order by base_offset"
-    async for topic_id, number, *fields in connection.cursor(segments, *columns, prefetch=5000):
-        if (topic_id, number) in manifests:
-            manifests[topic_id, number].segments.append(SealedSegment(*fields))
+    await _read_segments(connection, manifests, paged)
     for lease in leases:
         if lease != unused_lease:
             await _read_tails(connection, lease, manifests)
     for manifest in manifests.values():
         manifest.tail.sort(key=lambda stored: stored.run.base_offset)
     return manifests
+
+
+async def _read_segments(
+    connection: Connection, manifests: dict[PartitionKey, Manifest], paged: Container[PartitionKey]
+) -> None:
+    query = f"""select topic, partition, newest.*
+        from unnest($1::bytea[], $2::integer[], $3::integer[]) as wanted (topic, partition, max_rows), lateral (
+            select {COLUMNS} from segment where (topic_id, number) = (topic, partition)
+            order by base_offset desc limit max_rows) as newest"""
+    wanted = [(*key, RESIDENT_ROWS + 1 if key in paged else None) for key in manifests]
+    if wanted:
+        async for topic_id, number, *fields in connection.cursor(query, *zip(*wanted, strict=True), prefetch=5000):
+            manifests[topic_id, number].segments.append(SealedSegment(*fields))
+    for key, manifest in manifests.items():
+        manifest.segments.sort()
+        if key in paged and len(manifest.segments) > RESIDENT_ROWS:
+            manifests[key] = manifest._replace(history_end=manifest.segments.pop(0).end_offset)
 
 
 async def _read_tails(connection: Connection, lease: UUID, manifests: Mapping[PartitionKey, Manifest]) -> None:

@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from bisect import bisect_right
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from operator import attrgetter
 from typing import Final
 
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS
+from ottla.cluster.data.history import History
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.segments import file_checksum
 from ottla.cluster.data.wal import Run
@@ -28,7 +28,7 @@ from ottla.engine import Ticket
 from ottla.errors import KafkaError
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.remote import PartitionLog, RolledSegment, SealedSegment, Segment, take_checkpoint
+from ottla.storage.remote import PartitionLog, RolledSegment, Segment, take_checkpoint
 
 SEAL_BYTES: Final = 64 << 20
 
@@ -47,7 +47,9 @@ class LedPartition:
     def __init__(self, log: PartitionLog, manifest: Manifest, rolled: list[RolledSegment]) -> None:
         self.key = manifest.key
         self.log = log
+        self.history = History(manifest.history_end)
         self.sealed = manifest.segments
+        """The sealed segments after the history."""
         self.sealed_end = manifest.sealed_end
         self.cleaned_to = manifest.cleaned_to
         self.delete_horizon_ms = manifest.delete_horizon_ms
@@ -57,7 +59,8 @@ class LedPartition:
         self.is_serving = True
         """False from the start of a handover. Only earlier appends are committed after that."""
         self.is_closed = False
-        self.is_uncleanable = False
+        self.compaction_failure: str | None = None
+        self.next_compaction_at = -math.inf
         self.scans = 0
         """The number of coordinator loads that are reading the local segments."""
         self.start_change: Ticket | None = None
@@ -83,15 +86,9 @@ class LedPartition:
 
     @property
     def size_bytes(self) -> int:
-        return sum(one.log_bytes for one in self.sealed) + sum(one.size_bytes for one in self.unsealed)
-
-    def remote_segments(self, from_offset: int) -> Iterator[SealedSegment]:
-        """Yield the segments that end after `from_offset` and are not cached."""
-        local_start = self.local_start
-        for slot in range(bisect_right(self.sealed, from_offset, key=attrgetter("end_offset")), len(self.sealed)):
-            if self.sealed[slot].base_offset >= local_start:
-                return
-            yield self.sealed[slot]
+        """Excludes the history until it has been summarised, shortly after the restore."""
+        sealed_bytes = self.history.log_bytes + sum(one.log_bytes for one in self.sealed)
+        return sealed_bytes + sum(one.size_bytes for one in self.unsealed)
 
     def note_append(self, now_ms: int) -> None:
         self.last_append_ms = now_ms

@@ -3,32 +3,29 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 
+from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.segments import delete_segments
+from ottla.cluster.data.segments import delete_segments_before
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
-from ottla.storage.remote import SegmentInfo, find_expired
+from ottla.storage.remote import SealedSegment, SegmentInfo, find_expired
 
 _log = logging.getLogger(__name__)
 
 
-async def apply_retention(writer: LeaseWriter, partition: LedPartition, now_ms: int) -> None:
-    """Delete a partition's expired segments, by the rules of a single broker."""
+async def apply_retention(writer: LeaseWriter, pager: Pager, partition: LedPartition, now_ms: int) -> None:
+    """Delete a partition's expired segments, by the rules of a single broker, about a page at a time."""
     log = partition.log
-    infos = [
-        SegmentInfo(one.end_offset, one.log_bytes, one.max_timestamp_ms, one.modified_ms) for one in partition.sealed
-    ]
-    times = [*(rolled.modified_ms for rolled in partition.rolled), partition.last_append_ms]
-    for segment, modified_ms in zip(partition.unsealed, times, strict=True):
-        infos.append(SegmentInfo(segment.next_offset, segment.size_bytes, segment.max_timestamp_ms, modified_ms))
-    count, reason = find_expired(
-        infos, log.config, log_start_offset=log.log_start_offset, high_watermark=log.high_watermark, now_ms=now_ms
-    )
-    if count and partition.is_serving:
-        if count == len(infos):
+    while partition.is_serving and _may_have_expired(partition, now_ms):
+        infos, is_complete = await _oldest_segments(pager, partition)
+        count, reason = _find_expired(partition, infos, now_ms, is_complete=is_complete)
+        if not count or not partition.is_serving:
+            return
+        if is_complete and count == len(infos):
             log.roll()
-        await advance_log_start(writer, partition, infos[count - 1].end_offset)
+        await advance_log_start(writer, pager, partition, infos[count - 1].end_offset)
         _log.info(
             "%s: deleted %d segments due to %s; the log start offset is now %d",
             log.partition,
@@ -36,17 +33,57 @@ async def apply_retention(writer: LeaseWriter, partition: LedPartition, now_ms: 
             reason,
             log.log_start_offset,
         )
+        if is_complete:
+            return
 
 
-async def advance_log_start(writer: LeaseWriter, partition: LedPartition, offset: int) -> None:
+def _may_have_expired(partition: LedPartition, now_ms: int) -> bool:
+    oldest = partition.history.oldest
+    return oldest is None or _find_expired(partition, [oldest], now_ms, is_complete=False)[0] > 0
+
+
+async def _oldest_segments(pager: Pager, partition: LedPartition) -> tuple[list[SegmentInfo], bool]:
+    """Return the first segments of the log, and whether these are all."""
+    infos: list[SegmentInfo] = []
+    async with partition.history.lock:
+        for page in await pager.load_pages(partition):
+            infos += map(_describe, await pager.load_rows(partition, page))
+            if any(info.size_bytes for info in infos):  # empty segments expire with their successor
+                partition.history.oldest = next(info for info in infos if info.size_bytes)
+                return infos, False
+    infos += map(_describe, partition.sealed)
+    times = [*(rolled.modified_ms for rolled in partition.rolled), partition.last_append_ms]
+    for segment, modified_ms in zip(partition.unsealed, times, strict=True):
+        infos.append(SegmentInfo(segment.next_offset, segment.size_bytes, segment.max_timestamp_ms, modified_ms))
+    return infos, True
+
+
+def _describe(sealed: SealedSegment) -> SegmentInfo:
+    return SegmentInfo(sealed.end_offset, sealed.log_bytes, sealed.max_timestamp_ms, sealed.modified_ms)
+
+
+def _find_expired(
+    partition: LedPartition, infos: Sequence[SegmentInfo], now_ms: int, *, is_complete: bool
+) -> tuple[int, str]:
+    log = partition.log
+    if not is_complete:  # the rest counts as one segment, which cannot expire because it ends above the high watermark
+        rest_bytes = partition.size_bytes - sum(info.size_bytes for info in infos)
+        infos = [*infos, SegmentInfo(log.high_watermark + 1, rest_bytes, now_ms, now_ms)]
+    return find_expired(
+        infos, log.config, log_start_offset=log.log_start_offset, high_watermark=log.high_watermark, now_ms=now_ms
+    )
+
+
+async def advance_log_start(writer: LeaseWriter, pager: Pager, partition: LedPartition, offset: int) -> None:
     """Raise the log start offset, at most to the high watermark, and delete the sealed segments below it."""
 
     async def statements(connection: Connection) -> None:
         update = "update partition set log_start = greatest(log_start, $3) where topic_id = $1 and number = $2"
         await connection.execute(update, *partition.key, offset)
-        await delete_segments(connection, [sealed for sealed in partition.sealed if sealed.end_offset <= offset])
+        await delete_segments_before(connection, partition.key, offset)
 
-    if await writer.change(statements, lambda: partition.is_serving):
-        partition.sealed = [sealed for sealed in partition.sealed if sealed.end_offset > offset]
-        partition.log.delete_records(offset)
-        partition.evict(offset)
+    async with partition.history.lock:
+        if await writer.change(statements, lambda: partition.is_serving):
+            pager.drop_before(partition, offset)
+            partition.log.delete_records(offset)
+            partition.evict(offset)

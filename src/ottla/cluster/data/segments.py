@@ -110,6 +110,18 @@ async def delete_segments(connection: Connection, segments: Sequence[SealedSegme
     )
 
 
+async def delete_segments_before(connection: Connection, key: PartitionKey, offset: int) -> None:
+    """Like `delete_segments`, for those of a partition that end at or below `offset`."""
+    await connection.execute(
+        """with deleted as (
+               delete from segment where topic_id = $1 and number = $2 and base_offset <= $3 and end_offset <= $3
+               returning object_key)
+           insert into garbage select object_key from deleted on conflict do nothing""",
+        *key,
+        offset,
+    )
+
+
 def read_exactly(path: str, position: int, size_bytes: int, filesystem: FileSystem = _LOCAL_FILES) -> bytes:
     """Return part of a file. Raises `OSError`, also if the file is too short."""
     with closing(filesystem.open(path)) as file:
