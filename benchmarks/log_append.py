@@ -20,7 +20,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.records.builder import BatchBuilder
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.manager import LogManager
-from ottla.storage.tools.inspection import InlineOffload
+from ottla.storage.tools.repair import InlineOffload
 
 ROUNDS = 9
 PARTITION = TopicPartition("bench", 0)

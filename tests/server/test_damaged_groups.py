@@ -181,7 +181,7 @@ def test_a_damaged_partition_of_offsets_costs_its_own_groups_alone(
     asyncio.run(use_all())
 
 
-def test_a_repaired_partition_has_what_came_before_the_damage(tmp_path: Path) -> None:
+def test_a_repaired_partition_keeps_the_commits_after_the_corruption(tmp_path: Path) -> None:
     """What the line in the log says to do."""
     asyncio.run(fill(tmp_path))
     damage(tmp_path / "__consumer_offsets-2" / f"{0:020d}.log")
@@ -191,7 +191,7 @@ def test_a_repaired_partition_has_what_came_before_the_damage(tmp_path: Path) ->
     async def use() -> None:
         async with running_broker({**SETTINGS, "log.dirs": str(tmp_path)}) as running:
             peer = await Peer.connect(running.address)
-            assert await committed(peer, LOST) == (0, [0])
+            assert await committed(peer, LOST) == (0, [COMMITS - 1])
             assert await committed(peer, FINE) == (0, [COMMITS - 1])
             await peer.close()
 

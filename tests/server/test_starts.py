@@ -188,7 +188,12 @@ STARTS = (
         records=50,
         why="another bit was turned there; what lies before it is served, and the damaged batch as it is",
     ),
-    Start("mixed-0 log: last 20 bytes cut off, directory marked clean", cut(FIRST_LOG, 20), records=89),
+    Start(
+        "mixed-0 log: last 20 bytes cut off, directory marked clean",
+        cut(FIRST_LOG, 20),
+        records=89,
+        why="Kafka reuses the lost offsets",
+    ),
     Start("all .index, .timeindex and .snapshot files of mixed-0 deleted, directory marked clean", delete_side_files),
     Start(
         "mixed-0 .index: 13 bytes of garbage, directory marked clean",

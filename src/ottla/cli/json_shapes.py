@@ -36,7 +36,7 @@ ACL: Final[dict[str, Shape]] = dict.fromkeys(
 )
 LATENCIES: Final[Shape] = dict.fromkeys(("avg", "p50", "p90", "p95", "p99", "p99.9", "max"), "number")
 RATES: Final[dict[str, Shape]] = {"seconds": "number", "records_per_second": "number", "mb_per_second": "number"}
-FINDINGS: Final[Shape] = [{"path": "text", "problem": "text", "loses_bytes": "number"}]
+FINDINGS: Final[Shape] = [{"path": "text", "problem": "text", "loses_bytes": "number", "saved_as": "text?"}]
 MIGRATED: Final[Shape] = {
     "cluster_id": "text",
     "partitions": "number",

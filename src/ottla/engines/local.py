@@ -114,7 +114,8 @@ class LocalEngine:
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
             self._log.resolve_deleted(self._topic_of)
-            self._log.loader.registry.report_missing(assigned_partitions(self._metadata.view, self._config.node_id))
+            assigned = assigned_partitions(self._metadata.view, self._config.node_id)
+            self._log.loader.registry.report_missing(assigned, self._log.health)
             self._metadata.begin()
             if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)

@@ -192,6 +192,13 @@ class BatchBuilder:
         )
 
 
+def empty_batch(base_offset: int, last_offset: int, leader_epoch: int) -> bytes:
+    """Return a batch that occupies offsets but has no records, as compaction leaves them. Consumers skip it."""
+    builder = BatchBuilder(base_offset=base_offset, leader_epoch=leader_epoch)
+    builder.extend_to(last_offset - base_offset)
+    return builder.build()
+
+
 def assemble(
     payload: bytes,
     *,

@@ -7,14 +7,16 @@ and only large logs delay startup. A small log is recovered on first use, or els
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.model import (
     METADATA_TOPIC,
     METADATA_TOPIC_ID,
@@ -23,6 +25,7 @@ from ottla.model import (
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, bytes_to_validate, load_log
 from ottla.storage.logdir.checkpoint_files import (
@@ -112,6 +115,17 @@ class LogLoader:
                 with suppress(KafkaStorageError):  # already logged
                     self.log(partition)
                 return
+        self.record_boot()
+
+    def record_boot(self) -> None:
+        """Record the machine's boot in each directory whose logs are all recovered or known to be corrupt."""
+        locations = self.registry.by_partition.values()
+        for directory in self.registry.all_directories:
+            if directory.may_have_holes and all(
+                one.is_clean or one.corruption is not None for one in locations if one.directory is directory
+            ):
+                with suppress(OSError):  # repeated with the checkpoints
+                    directory.record_boot()
 
     def cancel_deferred(self) -> None:
         """Leave the remaining logs to the next startup. Their directories get no clean-shutdown file."""
@@ -141,9 +155,8 @@ class LogLoader:
         location = self.registry.location(partition)
         try:
             return self._load(partition, location, OpenFiles(self._context.filesystem, RECOVERY_OPEN_FILES))
-        except KafkaError as error:
-            location.is_failure_logged = True
-            _log.error("%s", error)
+        except KafkaStorageError as error:
+            self.report_failed_open(partition, error, self.log)
             return None
 
     def log(self, partition: TopicPartition) -> PartitionLog:
@@ -153,16 +166,15 @@ class LogLoader:
 
     def _open_log(self, partition: TopicPartition, location: PartitionLocation) -> PartitionLog:
         location.check_usable(partition)
-        if location.is_new:
-            self.unsynced_metadata()  # create nothing if the metadata log has failed
-            self.ensure_created(partition)
         try:
+            if location.is_new:
+                self.unsynced_metadata()  # create nothing if the metadata log has failed
+                self.ensure_created(partition)
             log = self._load(partition, location, self._context.open_files)
         except KafkaStorageError as error:
-            if not location.is_failure_logged:  # clients keep retrying
-                location.is_failure_logged = True
-                _log.error("%s", error)
+            self.report_failed_open(partition, error, self.log)
             raise
+        self._context.health.resolve("open", partition)
         location.is_clean = True
         names = self.take_new_paths(partition)
         if names is not None:
@@ -170,10 +182,27 @@ class LogLoader:
         self.opened[partition] = log
         return log
 
+    def report_failed_open(
+        self, partition: TopicPartition, error: KafkaStorageError, open_log: Callable[[TopicPartition], object]
+    ) -> None:
+        """Report a partition as offline. Unless its log is corrupt, `open_log` is repeated until it succeeds."""
+        if isinstance(error, CorruptLog):
+            self.registry.location(partition).corruption = error
+            self._context.health.resolve("open", partition)
+            self._context.health.report(Problem("corruption", partition, str(error), is_outage=True), _log)
+        else:
+            problem = Problem("open", partition, str(error), is_outage=True)
+            self._context.retries.report(problem, _log, partial(open_log, partition))
+
     def _load(self, partition: TopicPartition, location: PartitionLocation, open_files: OpenFiles) -> PartitionLog:
         directory = location.directory.partition_path(partition)
         point = LoadPoint(
-            location.is_clean, location.recovery_point, location.log_start_offset, location.directory in self._synced
+            location.is_clean,
+            location.recovery_point,
+            location.log_start_offset,
+            location.directory in self._synced,
+            location.acknowledged_offset,
+            location.directory.may_have_holes,
         )
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
         self.journals.attach(log)
@@ -205,6 +234,8 @@ class LogLoader:
             self.registry.ensure_created(partition)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
+        if not self.registry.location(partition).is_obsolete:
+            self._context.health.resolve("creation", partition)
 
     def take_new_paths(self, partition: TopicPartition) -> tuple[Sequence[str], Sequence[str]] | None:
         """Return, once, the files and directories that a new partition's first flush must sync.
@@ -230,7 +261,8 @@ class LogLoader:
             raise metadata.failure.with_traceback(None)  # the topic may not be on disk
         if metadata is None or not metadata.has_unflushed:
             return [], []
-        return [segment.file.path for segment in metadata.segments[-2:]], [metadata.directory]
+        unflushed = [segment for segment in metadata.segments if segment.next_offset >= metadata.flushed_offset]
+        return [segment.file.path for segment in unflushed], [metadata.directory]
 
     def sync_metadata(self) -> None:
         """Make the metadata log durable on this thread. Raises `KafkaStorageError`, `OSError`."""

@@ -15,6 +15,7 @@ Blocking work runs on threads. Most logs are never opened: their directories are
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -23,6 +24,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.formats import LogFormats
@@ -36,6 +38,7 @@ from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.logdir.directory import LogDirectory
 from ottla.storage.partitions.location import PartitionLocation
+from ottla.storage.retries import RETRY_SECONDS
 from ottla.storage.scheduler import Scheduler
 
 if TYPE_CHECKING:
@@ -103,10 +106,17 @@ class LogMaintenance:
         scheduler.add("rolled segments", self._flush_rolled, checkpoint_ms)
         scheduler.add("journals", logs.journals.maintain, checkpoint_ms)
         scheduler.add("checkpoints", self._checkpointer.write_soon, checkpoint_ms)
-        scheduler.add("retention", self._apply_retention, settings.integer("log.retention.check.interval.ms"))
+        scheduler.add("boot id", logs.record_boot, checkpoint_ms)
+        scheduler.add(
+            "retention",
+            partial(self._start_task, "retention", self._apply_retention),
+            settings.integer("log.retention.check.interval.ms"),
+        )
         scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
         scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
-        scheduler.add(CLEANER_TASK, self._clean, _cleaning_interval_ms(settings))
+        scheduler.add(
+            CLEANER_TASK, partial(self._start_task, CLEANER_TASK, self._clean), _cleaning_interval_ms(settings)
+        )
         self._clean_offsets = self._read_clean_offsets()
         self._scheduler = scheduler
         self._deletions.on_add = scheduler.reschedule
@@ -151,6 +161,15 @@ class LogMaintenance:
 
     # ---- tasks; their modules are imported lazily to keep startup fast
 
+    def _start_task(self, name: str, start: Callable[[], None]) -> None:
+        try:
+            start()
+        except OSError as error:  # an import needs a file descriptor
+            problem = Problem(name, "task", f"{name} cannot start: {error}")
+            self._context.retries.report(problem, _log, partial(self._start_task, name, start))
+        else:
+            self._context.health.resolve(name, "task")
+
     def _apply_retention(self) -> None:
         if self._retention is None:
             from ottla.storage.cleanup.retention import RetentionManager
@@ -187,13 +206,21 @@ class LogMaintenance:
         return None if shortest_ms == INT64_MAX else shortest_ms
 
     def _delete_due_files(self) -> None:
-        """Delete due files once the topic deletions are durable. Deletes nothing if the metadata log failed."""
+        """Delete due files once the topic deletions are durable."""
+        paths = self._deletions.take_due()
         try:
-            metadata_files, _ = self._logs.unsynced_metadata()
-        except KafkaStorageError:
+            metadata_files, metadata_directories = self._logs.unsynced_metadata()
+        except KafkaStorageError:  # the metadata log needs a restart, which also finds these files
             return
-        work = partial(remove_all, self._context.filesystem, self._deletions.take_due(), after=metadata_files)
-        self._background.submit(work, _log_delete_error)
+        work = partial(remove_all, self._context.filesystem, paths, metadata_files, metadata_directories)
+        self._background.submit(work, partial(self._on_deleted, paths))
+
+    def _on_deleted(self, paths: list[str], error: BaseException | None) -> None:
+        if error is None:
+            self._context.health.resolve("deletion", "files")
+        else:
+            self._context.health.report(Problem("deletion", "files", f"cannot delete obsolete files: {error}"), _log)
+            self._deletions.add(paths, int(RETRY_SECONDS * 1000))
 
     # ---- log access for retention and the cleaner
 
@@ -220,7 +247,10 @@ class LogMaintenance:
                 self._logs.opened.get(partition),
             )
             for partition, location in self._registry.by_partition.items()
-            if location.is_created and location.has_kafka_format
+            if location.is_created
+            and location.has_kafka_format
+            and not location.is_obsolete
+            and location.corruption is None
         ]
 
     def compacted_logs(self) -> list[PartitionLog]:
@@ -244,8 +274,12 @@ class LogMaintenance:
         """On a thread, find the unopened logs that have inactive segments."""
         for partition, location in unknown:
             location.is_scanned = True
-            names = self._context.filesystem.list(location.directory.partition_path(partition))
-            location.has_old_segments = len(file_offsets(names, LOG_SUFFIX)) > 1
+            try:
+                names = self._context.filesystem.list(location.directory.partition_path(partition))
+            except OSError:
+                location.has_old_segments = True  # opening the log will tell, or report the error
+            else:
+                location.has_old_segments = len(file_offsets(names, LOG_SUFFIX)) > 1
 
     def _read_clean_offsets(self) -> dict[TopicPartition, int]:
         offsets: dict[TopicPartition, int] = {}
@@ -270,8 +304,3 @@ def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:
 def _log_scan_error(error: BaseException | None) -> None:
     if error is not None:
         _log.warning("cannot scan a compacted log: %s", error)
-
-
-def _log_delete_error(error: BaseException | None) -> None:
-    if error is not None:
-        _log.warning("cannot delete obsolete files, retrying at the next startup: %s", error)

@@ -7,7 +7,9 @@ Startup calls `open`, `find_logs`, `begin` (the first step that writes), `resolv
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from ottla.clock import Clock, Timers
@@ -25,8 +27,8 @@ from ottla.engine import (
     Ticket,
     TimestampOffset,
 )
-from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
-from ottla.health import Health
+from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.health import Health, Problem
 from ottla.model import (
     NO_LEADER_EPOCH,
     NO_OFFSET,
@@ -44,12 +46,13 @@ from ottla.storage.directory_admin import DirectoryAdmin
 from ottla.storage.flush.flusher import Flusher, flush_concurrency
 from ottla.storage.formats import LogFormats, segment_suffix
 from ottla.storage.fs.delayed_delete import DeletionQueue
-from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
 from ottla.storage.log.recovery import truncate_log
@@ -67,7 +70,10 @@ from ottla.storage.partitions.future_log import FoundFuture
 from ottla.storage.partitions.location import collect_checkpoints
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
+from ottla.storage.retries import Retries
 from ottla.storage.shutdown import prepare_close, shut_down
+
+_log = logging.getLogger(__name__)
 
 
 class LogManager:
@@ -105,7 +111,7 @@ class LogManager:
         self.loader = LogLoader(self._registry, self._context, config, journals)
         self._creator = DirectoryCreator(self._registry, self._context)
         self._deletions = DeletionQueue(clock)
-        self._checkpointer = Checkpointer(self._collect_checkpoints, self._background)
+        self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context)
         self._moves = LogMoves(self, self._context, self._background, self._deletions)
         self._futures: list[FoundFuture] = []
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)
@@ -126,6 +132,10 @@ class LogManager:
     @property
     def health(self) -> Health:
         return self._context.health
+
+    @property
+    def retries(self) -> Retries:
+        return self._context.retries
 
     @property
     def open_file_count(self) -> int:
@@ -179,6 +189,7 @@ class LogManager:
 
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""
+        self._context.retries.start(timers)
         self._maintenance.start(timers, settings)
         self._moves.start(timers, settings, self._futures)
         self._futures = []
@@ -196,6 +207,7 @@ class LogManager:
 
     def prepare_close(self) -> None:
         """Stop maintenance and schedule the final flushes."""
+        self._context.retries.stop()
         self._maintenance.stop()
         self._background.is_stopping = True
         for log_format in self.formats.loaded():
@@ -235,38 +247,52 @@ class LogManager:
     # ---- partitions
 
     def create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
-        location = self._registry.by_partition.get(partition)
-        if location is not None and location.topic_id not in (topic_id, ZERO_TOPIC_ID):
-            self._remove_and_rename(partition, STRAY_SUFFIX)  # the log belongs to another topic of the same name
-            location = None
+        """After a `KafkaStorageError`, creation is repeated until it succeeds or the partition is deleted."""
         try:
-            if location is None:
-                self._create_new(partition, topic_id, config)
-            else:
-                self._registry.complete(partition, topic_id)
-                self.configure(partition, config)
-        except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be created: {error}") from error
+            self._create(partition, topic_id, config)
+        except (OSError, KafkaStorageError) as error:
+            self._registry.location(partition).config = config
+            problem = Problem("creation", partition, f"{partition} cannot be created: {error}", is_outage=True)
+            self._context.retries.report(problem, _log, partial(self._create_again, partition, topic_id))
+            self.health.resolve("deletion", partition)  # now part of the creation
+            raise KafkaStorageError(problem.message) from error
 
-    def _create_new(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
-        self._registry.add_new(partition, topic_id, config)
-        try:
+    def _create(self, partition: TopicPartition, topic_id: TopicId, config: LogConfig) -> None:
+        location = self._registry.by_partition.get(partition)
+        if location is not None and location.is_deleted:
+            self._delete(partition)
+        elif location is not None and location.topic_id not in (topic_id, ZERO_TOPIC_ID):
+            self._remove_and_rename(partition, STRAY_SUFFIX)  # the log belongs to another topic of the same name
+        if self.contains(partition):
+            self._registry.complete(partition, topic_id)
+            self.configure(partition, config)
+        else:
+            self._registry.add_new(partition, topic_id, config)
+            self._maintenance.note_new_flush_ms(config.flush_ms)
             self._creator.begin(partition)
-        except OSError:
-            self._registry.forget(partition)
-            raise
-        self._maintenance.note_new_flush_ms(config.flush_ms)
+
+    def _create_again(self, partition: TopicPartition, topic_id: TopicId) -> None:
+        self.create(partition, topic_id, self._registry.location(partition).config)
+        self._registry.ensure_created(partition)
+        self.health.resolve("creation", partition)
 
     def delete(self, partition: TopicPartition) -> None:
+        """After a `KafkaStorageError`, the log is no longer served and its removal is repeated."""
+        self._registry.location(partition).is_deleted = True
+        self.health.forget(partition)
+        try:
+            self._delete(partition)
+        except KafkaStorageError as error:
+            problem = Problem("deletion", partition, str(error))
+            self._context.retries.report(problem, _log, partial(self._delete, partition))
+            raise
+
+    def _delete(self, partition: TopicPartition) -> None:
         delay_ms = self._registry.location(partition).config.file_delete_delay_ms
         self._deletions.add([self._remove_and_rename(partition, DELETE_SUFFIX)], delay_ms)
 
     def _remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
-        self._registry.location(partition)  # raises for an unknown partition
-        try:
-            self._moves.forget(partition)
-        except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be removed while it moves: {error}") from error
+        self._moves.forget(partition)
         log = self.loader.opened.pop(partition, None)
         if log is not None:
             log.discard(UnknownTopicOrPartition(f"{partition} was deleted"))
@@ -274,6 +300,7 @@ class LogManager:
             log_format.discard(partition)
         target = self._registry.remove_and_rename(partition, suffix, self.loader.sync_metadata)
         self._maintenance.forget(partition)
+        self.health.forget(partition)
         return target
 
     def contains(self, partition: TopicPartition) -> bool:
@@ -359,7 +386,20 @@ class LogManager:
         try:
             return log.read(offset, limit)
         except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be read at {offset}: {error}") from error
+            problem = Problem("read", partition, f"{partition} cannot be read at {offset}: {error}", is_outage=True)
+            self._context.retries.report(problem, _log, partial(self._read_again, partition, offset, limit))
+            raise KafkaStorageError(problem.message) from error
+        except KafkaStorageError as error:
+            message = f"{partition} is corrupt near offset {offset}: {error}; {REMEDY}"
+            self.health.report(Problem("corruption", partition, message), _log)
+            raise
+
+    def _read_again(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> None:
+        with suppress(OffsetOutOfRange):  # retention has deleted it
+            for span in self.log(partition).read(offset, limit).spans:
+                if isinstance(span, SegmentSpan):
+                    span.release()
+        self.health.resolve("read", partition)
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:
         return self.log(partition).offsets()

@@ -57,7 +57,7 @@ class LocalStateStore:
         Raises `KafkaStorageError`, with file and position for a corrupt batch.
         """
         partition = TopicPartition(shard.topic, shard.partition)
-        if not self._logs.contains(partition):  # its creation failed; the first append retries
+        if not self._logs.contains(partition):
             return
         reader = _SegmentReader()
         try:
@@ -70,7 +70,7 @@ class LocalStateStore:
         except (KafkaError, OSError) as error:
             raise KafkaStorageError(
                 f"{partition} cannot be loaded: {reader.location}{error} (after a shutdown, `ottla storage verify` "
-                "shows what `ottla storage repair` would truncate)"
+                "shows what `ottla storage repair` would remove)"
             ) from error
 
     def append(self, shard: Shard, records: Sequence[StateRecord], epoch: int) -> Ticket:

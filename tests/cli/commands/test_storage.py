@@ -36,9 +36,9 @@ def test_damage_is_found_said_and_repaired(tmp_path: Path) -> None:
 
     assert runner.invoke(storage, ["verify", str(directory)]).exit_code == 1
     dry = runner.invoke(storage, ["repair", "--dry-run", str(directory)])
-    assert "7039 bytes would be truncated" in dry.stdout
+    assert "4761 bytes would be removed" in dry.stdout
     assert {path: path.read_bytes() for path in directory.rglob("*.log")} == before
-    assert "7039 bytes were truncated" in runner.invoke(storage, ["repair", str(directory)]).stdout
+    assert "4761 bytes were removed" in runner.invoke(storage, ["repair", str(directory)]).stdout
     whole = runner.invoke(storage, ["verify", "--json", str(directory)])
     assert (whole.exit_code, json.loads(whole.stdout)) == (0, [])
 

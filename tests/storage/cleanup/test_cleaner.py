@@ -470,7 +470,7 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
     path.write_bytes(data)
     topic.clean()
     topic.kept.advance(5)
-    assert sum("is uncleanable" in record.getMessage() for record in caplog.records) == 1
+    assert sum("cannot be compacted" in record.getMessage() for record in caplog.records) == 1
     assert path.read_bytes() == data
     assert topic.put((b"k", b"still taken")) == 10
 

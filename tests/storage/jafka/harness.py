@@ -28,7 +28,7 @@ def open_copy(
     kafka_offset: int = 0,
 ) -> JafkaMirror:
     host = make_host()[0] if host is None else host
-    return JafkaMirror(host, str(path), config, settings, kafka_offset=kafka_offset)
+    return JafkaMirror(host, TP, str(path), config, settings, kafka_offset=kafka_offset)
 
 
 def open_topic_log(

@@ -97,7 +97,9 @@ def test_an_append_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
     for _ in range(2):
         with pytest.raises(KafkaStorageError):
             append(log)
-    assert log.failure is not None
+    files.torn_append_bytes, files.is_truncate_failing = None, False
+    append(log)
+    assert (segments(tmp_path), log.readable_end) == ({0: 300}, 300)
 
 
 def test_files_are_closed_when_too_many_are_open(tmp_path: Path) -> None:

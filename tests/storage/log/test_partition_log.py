@@ -196,7 +196,7 @@ def test_append_that_finds_the_disk_full_leaves_the_log_as_it_was(tmp_path: Path
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
 
 
-def test_torn_append_that_cannot_be_cut_off_ends_appends_but_not_reads(tmp_path: Path) -> None:
+def test_a_partial_write_that_cannot_be_truncated_is_removed_by_the_next_append(tmp_path: Path) -> None:
     files = FailingFileSystem()
     log = open_log(tmp_path, host=make_host(filesystem=files)[0])
     log.append(make_batch(), leader_epoch=0)
@@ -205,9 +205,8 @@ def test_torn_append_that_cannot_be_cut_off_ends_appends_but_not_reads(tmp_path:
         log.append(make_batch(), leader_epoch=0)
     files.torn_append_bytes, files.is_truncate_failing = None, False
 
-    with pytest.raises(KafkaStorageError):
-        log.append(make_batch(), leader_epoch=0)
-    assert log.read(0, ReadLimit(1000, 1, at_least_one_batch=True)).size_bytes == log.size_bytes
+    assert log.append(make_batch(), leader_epoch=0).base_offset == 1
+    assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) == 2 * len(make_batch())
 
 
 @pytest.mark.parametrize("failing", ["append", "open"], ids=["write", "roll"])
@@ -298,7 +297,7 @@ def test_epochs_that_change_during_a_flush_are_written_by_the_next_one(tmp_path:
     assert log.failure is None
 
 
-def test_abort_that_cannot_be_noted_ends_appends_and_is_found_at_the_next_start(tmp_path: Path) -> None:
+def test_an_abort_does_not_depend_on_the_index_file(tmp_path: Path) -> None:
     faults = Faults(Random(1))
     host, _ = make_host(filesystem=FaultyFileSystem(FILES, faults))
     log = open_log(tmp_path, host=host)
@@ -307,10 +306,9 @@ def test_abort_that_cannot_be_noted_ends_appends_and_is_found_at_the_next_start(
     marker = end_transaction_batch(
         EndTransactionMarker(ControlType.ABORT, 0), producer_id=1, producer_epoch=0, timestamp_ms=1_750_000_000_000
     )
-    for _ in range(2):
-        with pytest.raises(KafkaStorageError):
-            log.append(bytearray(marker), 0, AppendOrigin.COORDINATOR)
-    assert log.failure is not None
+    log.append(bytearray(marker), 0, AppendOrigin.COORDINATOR)
+    assert log.failure is None
+    assert len(log.aborted_transactions(0, 2)) == 1
 
     again = open_log(tmp_path, point=UNCLEAN)
     assert again.log_end_offset == 2

@@ -114,28 +114,26 @@ def test_a_batch_whose_offset_went_back_is_cut_off(
     assert log.log_end_offset == number + 1
 
 
-def test_a_batch_that_was_known_to_be_on_the_disk_is_kept_as_kafka_does(tmp_path: Path) -> None:
+def test_a_wrong_base_offset_below_the_recovery_point_is_corruption(tmp_path: Path) -> None:
     config = LogConfig()
     write_log(tmp_path, config, 7)
     set_base_offset(tmp_path / f"{0:020d}.log", 3, 0)
-    log = open_log(tmp_path, config, point=UNCLEAN._replace(recovery_point=7))
-    assert (log.log_end_offset, log.truncated_bytes) == (7, 0)
+    with pytest.raises(KafkaStorageError, match="corruption at offset 3"):
+        open_log(tmp_path, config, point=UNCLEAN._replace(recovery_point=7))
 
 
 @pytest.mark.parametrize("is_clean", [True, False], ids=["clean", "unclean"])
 def test_a_log_that_lost_what_was_on_the_disk_says_so(
     tmp_path: Path, is_clean: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Offsets that consumers have seen come again; whoever runs the broker must hear of it."""
     config = LogConfig(internal_segment_bytes=200)
     write_log(tmp_path, config, 6)
     point = LoadPoint(is_clean, recovery_point=6, log_start_offset=0)
     assert open_log(tmp_path, config, point=point).log_end_offset == 6
     assert not caplog.records
     max(tmp_path.glob("*.log")).unlink()
-    end = open_log(tmp_path, config, point=point).log_end_offset
-    assert end < 6
-    assert f"t-0 ends at offset {end}, below its recovery point 6" in caplog.text
+    assert open_log(tmp_path, config, point=point).log_end_offset == 6
+    assert "t-0 ends at offset 4, below its recovery point 6" in caplog.text
 
 
 def test_a_batch_that_reaches_into_the_next_segment_is_cut_off(tmp_path: Path) -> None:

@@ -29,6 +29,7 @@ def test_written_file_and_queries_agree_with_kafka(tmp_path: Path, case: dict[st
     index = index_at(tmp_path, case["startOffset"])
     for row in case["entries"]:
         index.append(aborted(row))
+        index.store()
 
     assert FILES.exists(index.path) == (case["hex"] is not None)
     if case["hex"] is not None:

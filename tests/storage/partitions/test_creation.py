@@ -134,14 +134,15 @@ def test_a_turn_that_finds_the_disk_full_says_so_and_the_log_is_made_when_it_is_
     assert bench.manager.begin_append(LAST, make_batch(1), leader_epoch=0).base_offset == 0
 
 
-def test_a_full_disk_at_once_leaves_no_partition_behind(bench: Bench) -> None:
+def test_a_failed_creation_is_an_outage_and_is_repeated_on_use(bench: Bench) -> None:
     bench.disk.is_full = True
     with pytest.raises(KafkaStorageError):
         bench.create(1)
-    assert not bench.manager.contains(partition(0))
+    assert bench.manager.health.offline_partitions() == {partition(0)}
 
     bench.disk.is_full = False
-    bench.create(1)
+    assert bench.manager.offsets(partition(0)).log_end_offset == 0
+    assert not bench.manager.health.problems()
     assert bench.made() == 1
 
 

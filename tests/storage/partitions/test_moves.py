@@ -23,7 +23,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.partitions.moves import RATE
-from tests.storage.harness import TOPIC_ID, TP, Kept, make_batch, start_manager, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, Kept, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 1000
 DELAY_MS = 60_000
@@ -309,13 +309,10 @@ def test_a_full_disk_leaves_the_log_where_it_is(tmp_path: Path, caplog: pytest.L
 
 
 def test_a_copy_that_cannot_be_synced_ends_the_writing_and_the_original_stays(tmp_path: Path) -> None:
-    class Unsyncable(LocalFileSystem):
-        def sync_directory(self, path: str) -> None:
-            if "-future" in path:
-                raise OSError(errno.EIO, "input/output error")
-
-    both = TwoDirectories(tmp_path, filesystem=Unsyncable())
+    files = FailingFileSystem()
+    both = TwoDirectories(tmp_path, filesystem=files)
     both.append(3)
+    files.is_sync_failing = True
     both.move()
     both.run()
     with pytest.raises(KafkaStorageError):

@@ -12,7 +12,8 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from ottla.records.jafka import build_set
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.tools.dump import NothingToShow, dump_file, plain_record
-from ottla.storage.tools.inspection import describe_directory, partition_directories, repair_partition
+from ottla.storage.tools.inspection import describe_directory, partition_directories
+from ottla.storage.tools.repair import repair_partition
 from ottla.storage.tools.verify import verify_partition
 from tests.storage.harness import GOLDEN, TOPIC_ID, TP, make_batch, start_manager
 
@@ -36,6 +37,10 @@ def write_log(directory: Path) -> Path:
     return directory / "t-0"
 
 
+def removed_by_repair(directory: Path) -> int:
+    return sum(finding.loses_bytes for finding in repair_partition(FILES, str(directory)))
+
+
 def problems(directory: Path) -> list[str]:
     return [finding.path.rpartition("/")[2] for finding in verify_partition(FILES, str(directory))]
 
@@ -53,28 +58,13 @@ def test_damaged_index_is_found_and_made_again(tmp_path: Path, suffix: str, dama
     path.write_bytes(damage)
     if damage or suffix == ".txnindex":
         assert path.name in problems(directory)
-    assert repair_partition(FILES, str(directory)) == 0
+    assert removed_by_repair(directory) == 0
     assert problems(directory) == []
     if suffix == ".txnindex":  # the others are sparse, and a repair knows no topic's index.interval.bytes
         assert path.read_bytes() == before
 
 
-def test_flipped_bit_is_found_and_cut_off(tmp_path: Path) -> None:
-    directory = write_log(tmp_path)
-    path = directory / f"{STEM}.log"
-    data = bytearray(path.read_bytes())
-    data[-1] ^= 1
-    path.write_bytes(data)
-    first, *behind = [one for one in verify_partition(FILES, str(directory)) if one.loses_bytes]
-    assert first.path == str(path)
-    assert [(one.path, one.problem) for one in behind] == [
-        (str(later), "follows a corrupt segment") for later in sorted(directory.glob("*.log"))[1:]
-    ]
-    assert repair_partition(FILES, str(directory)) == sum(one.loses_bytes for one in (first, *behind))
-    assert problems(directory) == []
-
-
-def test_of_a_damaged_segment_behind_another_all_goes(tmp_path: Path) -> None:
+def test_verify_reports_what_repair_removes(tmp_path: Path) -> None:
     directory = write_log(tmp_path)
     for path in (directory / f"{STEM}.log", max(directory.glob("*.log"))):
         data = bytearray(path.read_bytes())
@@ -82,7 +72,7 @@ def test_of_a_damaged_segment_behind_another_all_goes(tmp_path: Path) -> None:
         path.write_bytes(data)
     findings = list(verify_partition(FILES, str(directory)))
     assert "checksum" in findings[-1].problem
-    assert repair_partition(FILES, str(directory)) == sum(one.loses_bytes for one in findings)
+    assert removed_by_repair(directory) == sum(one.loses_bytes for one in findings)
 
 
 @pytest.mark.parametrize("base_offset", [0, 1], ids=["all of it", "a part of it"])
@@ -99,7 +89,7 @@ def test_a_batch_that_begins_within_the_one_before_is_found_and_cut_off(tmp_path
     data[second : second + 8] = base_offset.to_bytes(8, "big")
     log.write_bytes(data)
     assert problems(log.parent) == [log.name]
-    assert repair_partition(FILES, str(log.parent)) == second
+    assert removed_by_repair(log.parent) == second
     assert problems(log.parent) == []
 
 
@@ -108,7 +98,7 @@ def test_damaged_snapshot_goes(tmp_path: Path) -> None:
     newest = max(directory.glob("*.snapshot"))
     newest.write_bytes(b"nonsense")
     assert problems(directory) == [newest.name]
-    repair_partition(FILES, str(directory))
+    removed_by_repair(directory)
     assert problems(directory) == []
 
 
@@ -184,12 +174,12 @@ def test_damage_in_a_jafka_log_is_found_and_its_end_made_whole(tmp_path: Path) -
     torn = directory / f"{600:020d}.jafka"
     torn.write_bytes(b"torn message")
     assert [finding.loses_bytes for finding in verify_partition(FILES, str(directory))] == [12]
-    assert repair_partition(FILES, str(directory)) == 12
+    assert removed_by_repair(directory) == 12
     assert problems(directory) == []
     older = directory / f"{200:020d}.jafka"
     data = bytearray(older.read_bytes())
     data[50] ^= 1
     older.write_bytes(data)
-    assert [finding.loses_bytes for finding in verify_partition(FILES, str(directory))] == [0]
+    assert [finding.loses_bytes for finding in verify_partition(FILES, str(directory))] == [100]
     older.write_bytes(data[:100])
     assert problems(directory) == [older.name, f"{400:020d}.jafka"]

@@ -12,13 +12,16 @@ import click
 
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
+from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
-from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError
-from ottla.storage.tools.completeness import find_missing, lower_recovery_points
+from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, LogDirectory
+from ottla.storage.partitions.location import read_recovery_points
+from ottla.storage.tools.completeness import find_missing
 from ottla.storage.tools.dump import Row
-from ottla.storage.tools.inspection import describe_directory, partition_directories, repair_partition
+from ottla.storage.tools.inspection import describe_directory, partition_directories
+from ottla.storage.tools.repair import partition_of, repair_partition
 from ottla.storage.tools.verify import Finding, verify_partition
 
 _IN_USE_HINT = "stop the broker first"
@@ -87,42 +90,44 @@ def verify(directory: Path, as_json: bool) -> None:
 )
 @json_option
 def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) -> None:
-    """Repair corrupt partitions: rebuild indexes and other derived files, and truncate logs at the first bad batch.
+    """Remove corrupt batches and rebuild indexes. All other records keep their offsets.
 
-    --dry-run shows what would be truncated. Intact partitions are not modified. The metadata log is the only record of
-    the topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
+    Lists the lost offsets, and saves the removed bytes in *.removed files beside the segments. A transaction that may
+    have lost its marker is aborted. Intact partitions are not modified. The metadata log is the only record of the
+    topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
     """
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
     findings: list[Finding] = []
     paths = _partitions(directory)
-    left: list[str] = []
     with _locked(filesystem, directory):
         missing = _find_missing(filesystem, directory)
+        errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
+        log_directory = LogDirectory(filesystem, str(directory))
+        was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
         for path in paths:
-            found = list(verify_partition(filesystem, path))
-            is_metadata = os.path.basename(path).startswith(f"{METADATA_TOPIC}-")
-            if is_metadata and not cut_metadata and any(finding.loses_bytes for finding in found):
-                left.append(path)
-                continue
-            findings += found
-            if found and not dry_run:
-                repair_partition(filesystem, path)
-        truncated = {os.path.dirname(finding.path) for finding in findings if finding.loses_bytes}
-        if not dry_run:
-            lower_recovery_points(filesystem, str(directory), truncated)
+            partition = partition_of(path)
+            try:
+                if partition.topic == METADATA_TOPIC and not cut_metadata:
+                    _check_metadata(filesystem, path)
+                durable_offset = durable_offsets.get(partition, 0)
+                findings += repair_partition(filesystem, path, durable_offset, was_clean=was_clean, is_dry_run=dry_run)
+            except (KafkaStorageError, OSError) as error:
+                errors.append(f"{path} was not repaired: {error}")
     _print_findings(findings, as_json)
     if not as_json:
         lost = sum(finding.loses_bytes for finding in findings)
-        done = "would be" if dry_run else "were"
-        print_line(f"{count_text(len(findings), 'finding')}; {lost} bytes {done} truncated")
-    for path in left:
-        say_error(
-            f"{path} is corrupt and was not repaired: truncating it would lose topics and settings; "
+        print_line(f"{count_text(len(findings), 'finding')}; {lost} bytes {'would be' if dry_run else 'were'} removed")
+    for message in errors:
+        say_error(message)
+    sys.exit(1 if errors else 0)
+
+
+def _check_metadata(filesystem: FileSystem, path: str) -> None:
+    if any(finding.loses_bytes for finding in verify_partition(filesystem, path)):
+        raise KafkaStorageError(
+            "it is corrupt, and truncating it would lose topics and settings; "
             "restore it from a backup, or see --cut-metadata"
         )
-    for finding in missing:
-        say_error(f"{finding.path}: {finding.problem}; only a backup can restore this")
-    sys.exit(1 if left or missing else 0)
 
 
 def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
@@ -162,6 +167,8 @@ def _print_findings(findings: list[Finding], as_json: bool) -> None:
         return
     for finding in findings:
         loses = f" ({finding.loses_bytes} bytes are lost)" if finding.loses_bytes else ""
+        if finding.saved_as is not None:
+            loses = f" ({finding.loses_bytes} bytes saved as {os.path.basename(finding.saved_as)})"
         print_line(f"{finding.path}: {finding.problem}{loses}")
 
 

@@ -1,19 +1,20 @@
 """The log cleaner: compacts eligible logs in the background, one at a time and the dirtiest first.
 
 `log.cleaner.dedupe.buffer.size` limits memory and `log.cleaner.io.max.bytes.per.second` limits I/O. Progress is stored
-in `cleaner-offset-checkpoint`. A log whose compaction fails is logged and skipped until restart.
+in `cleaner-offset-checkpoint`. A log whose compaction fails is reported, and skipped for a while.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, Protocol
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.errors import KafkaError, KafkaStorageError
+from ottla.errors import KafkaError
+from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
@@ -22,14 +23,17 @@ from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import SWAP_SUFFIX
-from ottla.storage.log.swap import abort_swap, commit_swap, complete_swap, mark_originals_deleted
+from ottla.storage.log.swap import SwapCompletion, abort_swap, commit_swap
 from ottla.storage.logdir.checkpoint_files import CLEANER_OFFSETS
 from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.retries import RETRY_SECONDS
 
 _log = logging.getLogger(__name__)
 
 CHUNK_BYTES: Final = 4 << 20
 """Bytes read before the thread is released for other work."""
+IO_ERROR_BACKOFF_SECONDS: Final = 30.0
+CORRUPTION_BACKOFF_SECONDS: Final = 3600.0
 _RATE: Final = "log.cleaner.io.max.bytes.per.second"
 
 
@@ -95,7 +99,8 @@ class Cleaner:
         self._clean_offsets = clean_offsets
         self._horizons: dict[TopicPartition, int] = {}
         """Each log's next delete horizon for tombstones or markers."""
-        self._uncleanable: set[TopicPartition] = set()
+        self._uncleanable: dict[TopicPartition, float] = {}
+        """When each log whose compaction failed may be tried again."""
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
         self.is_running = False
@@ -112,8 +117,13 @@ class Cleaner:
         """Start compacting the dirtiest eligible log, unless a pass is running."""
         if self.is_running or self._background.is_stopping:
             return
+        now = self._context.clock.monotonic()
+        due = [partition for partition, deadline in self._uncleanable.items() if deadline <= now]
         logs = filter(self._is_free, self._logs.compacted_logs())
         eligible = [(log, found) for log in logs if (found := self._assess(log))]
+        for partition in due:
+            if self._uncleanable[partition] <= now and all(log.partition != partition for log, _ in eligible):
+                self._resolve(partition)
         if eligible:
             log, dirtiest = max(eligible, key=lambda one: one[1].ratio)
             self._begin(log, dirtiest.plan)
@@ -123,24 +133,23 @@ class Cleaner:
             log.failure is None
             and not log.is_compacting
             and not log.is_moving
-            and log.partition not in self._uncleanable
+            and not log.is_deleting
+            and self._uncleanable.get(log.partition, 0.0) <= self._context.clock.monotonic()
         )
 
     def _assess(self, log: PartitionLog) -> Eligible | None:
         first_dirty = self._clean_offsets.get(log.partition, log.log_start_offset)
         inactive = map(LocalSummary, log.segments[:-1])
-        return assess(log, inactive, first_dirty, self._horizons.get(log.partition), self._context.clock.wall_ms())
+        try:
+            return assess(log, inactive, first_dirty, self._horizons.get(log.partition), self._context.clock.wall_ms())
+        except (OSError, KafkaError) as error:
+            self._mark_uncleanable(log.partition, error)
+            return None
 
     # ---- one pass
 
     def _begin(self, log: PartitionLog, plan: CompactionPlan) -> None:
-        try:
-            compaction = Compaction(
-                log, self._context.filesystem, plan, self._memory_bytes, self._context.clock.wall_ms()
-            )
-        except OSError as error:
-            self._mark_uncleanable(log.partition, error)
-            return
+        compaction = Compaction(log, self._context.filesystem, plan, self._memory_bytes, self._context.clock.wall_ms())
         self.is_running = log.is_compacting = True
         self._continue(_Pass(log, compaction, self._context.clock.monotonic()))
 
@@ -183,36 +192,53 @@ class Cleaner:
 
     def _commit(self, current: _Pass, group: CleanedGroup) -> None:
         work = partial(commit_swap, self._context.filesystem, current.log.directory, group.segment.base_offset)
-        self._background.submit(partial(current.log.rename_lock.run, work), partial(self._swap, current, group))
+        self._rename(current, work, partial(self._swap, current, group))
 
-    def _swap(self, current: _Pass, group: CleanedGroup, error: BaseException | None) -> None:
+    def _rename(self, current: _Pass, work: Callable[[], None], then: Callable[[], None]) -> None:
+        """Repeat `work` on a thread until it succeeds. A swap cannot be abandoned: the next startup would apply it."""
+
+        def done(error: BaseException | None) -> None:
+            if error is None or self._is_deleted(current):
+                then()
+            else:
+                self._retry(current, error, partial(self._rename, current, work, then))
+
+        self._background.submit(partial(current.log.rename_lock.run, work), done)
+
+    def _retry(self, current: _Pass, error: BaseException, step: Callable[[], None]) -> None:
+        def resume() -> None:
+            if not self._background.is_stopping:
+                step()
+
+        self._mark_uncleanable(current.partition, error)
+        self._timers.call_at(self._context.clock.monotonic() + RETRY_SECONDS, resume)
+
+    def _is_deleted(self, current: _Pass) -> bool:
+        return self._logs.find_opened(current.partition) is not current.log
+
+    def _swap(self, current: _Pass, group: CleanedGroup) -> None:
         """Publish the new segment to readers. Its file stays leased during the renames."""
-        if error is not None or self._logs.find_opened(current.partition) is not current.log:
-            self._end(current, error)
+        if self._is_deleted(current):
+            self._end(current, None)
             return
-        log, new = current.log, group.segment
-        originals = [segment for segment in log.segments if segment.base_offset in set(group.replaced)]
+        log, new, replaced = current.log, group.segment, set(group.replaced)
         new.set_suffix(SWAP_SUFFIX)
         new.file.move_to(self._context.open_files)
-        new.file.lease()
-        log.replace_segments(originals, [new])
-        renamed: list[str] = []
-        work = partial(self._rename, log.directory, group, renamed)
-        self._background.submit(partial(log.rename_lock.run, work), partial(self._on_swapped, current, group, renamed))
+        try:
+            new.file.lease()
+        except OSError as error:
+            self._retry(current, error, partial(self._swap, current, group))
+            return
+        log.replace_segments([segment for segment in log.segments if segment.base_offset in replaced], [new])
+        completion = SwapCompletion(self._context.filesystem, log.directory, group.replaced, new.base_offset)
+        self._rename(current, completion.run, partial(self._on_swapped, current, group, completion))
 
-    def _rename(self, directory: str, group: CleanedGroup, renamed: list[str]) -> None:
-        base_offset = group.segment.base_offset
-        renamed += mark_originals_deleted(self._context.filesystem, directory, group.replaced, base_offset)
-        complete_swap(self._context.filesystem, directory, base_offset)
-
-    def _on_swapped(self, current: _Pass, group: CleanedGroup, renamed: list[str], error: BaseException | None) -> None:
+    def _on_swapped(self, current: _Pass, group: CleanedGroup, completion: SwapCompletion) -> None:
         current.group = None
-        self._deletions.add(renamed, current.log.config.file_delete_delay_ms)
+        self._deletions.add(completion.deleted, current.log.config.file_delete_delay_ms)
         group.segment.file.release()
-        if error is not None:
-            if self._logs.find_opened(current.partition) is current.log:
-                current.log.fail(_storage_error(current.partition, error))
-            self._end(current, error)
+        if self._is_deleted(current):
+            self._end(current, None)
             return
         group.segment.set_suffix()
         group.segment.unload_indexes()
@@ -224,17 +250,18 @@ class Cleaner:
         log, compaction = current.log, current.compaction
         compaction.release()
         log.is_compacting = False
-        if error is None and current.is_over:
+        if error is None and current.is_over and not self._is_deleted(current):
             self._on_cleaned(current)
             return
-        if error is not None and self._logs.find_opened(current.partition) is log:
+        if error is not None and not self._is_deleted(current):
             self._mark_uncleanable(current.partition, error)
         leftover = [segment.base_offset for segment in log.segments]
         work = partial(abort_swap, self._context.filesystem, log.directory, leftover)
-        self._background.submit(work, self._set_idle)
+        self._background.submit(partial(log.rename_lock.run, work), self._set_idle)
 
     def _on_cleaned(self, current: _Pass) -> None:
         partition, compaction = current.partition, current.compaction
+        self._resolve(partition)
         self._clean_offsets[partition] = compaction.cleaned_up_to
         self._horizons[partition] = compaction.next_horizon_ms
         _log.info(
@@ -247,7 +274,9 @@ class Cleaner:
         )
         directory = self._logs.directory_of(partition)
         offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
-        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets), self._set_idle)
+        self._background.submit(
+            partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, directory.removals), self._set_idle
+        )
 
     def _is_stored_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
         try:
@@ -256,20 +285,25 @@ class Cleaner:
             return False
 
     def _mark_uncleanable(self, partition: TopicPartition, error: BaseException) -> None:
-        self._uncleanable.add(partition)
-        _log.error("%s is uncleanable until restart: %s", partition, error)
+        seconds = IO_ERROR_BACKOFF_SECONDS if isinstance(error, OSError) else CORRUPTION_BACKOFF_SECONDS
+        self._uncleanable[partition] = self._context.clock.monotonic() + seconds
+        self._context.health.report(Problem("compaction", partition, f"{partition} cannot be compacted: {error}"), _log)
+
+    def _resolve(self, partition: TopicPartition) -> None:
+        self._uncleanable.pop(partition, None)
+        self._context.health.resolve("compaction", partition)
 
     def _set_idle(self, error: BaseException | None) -> None:
         self.is_running = False
         if error is not None:
-            _log.warning("cannot checkpoint or clean up after compaction: %s", error)
+            _log.warning("cannot checkpoint or clean up after compaction; the next pass repeats it: %s", error)
         self.clean()
 
     def forget(self, partition: TopicPartition) -> None:
         """Drop the state of a deleted partition, whose name may be reused."""
         self._clean_offsets.pop(partition, None)
         self._horizons.pop(partition, None)
-        self._uncleanable.discard(partition)
+        self._uncleanable.pop(partition, None)
 
 
 def _work(current: _Pass) -> None:
@@ -283,7 +317,3 @@ def _work(current: _Pass) -> None:
             return
         if current.group is not None:
             return
-
-
-def _storage_error(partition: TopicPartition, error: BaseException) -> KafkaStorageError:
-    return KafkaStorageError(f"{partition}: cannot swap in the compacted segments: {error}")

@@ -1,6 +1,6 @@
 """One compaction pass over one log.
 
-The pass is planned on the event loop and runs in steps on a thread, which touches only leased files. It reads the dirty
+The pass is planned on the event loop and runs in steps on a thread, with one input open at a time. It reads the dirty
 section's keys into the offset map until that is full, groups segments up to the segment size, and rewrites each group
 through `compaction_filter`. `swap` installs the result.
 """
@@ -16,11 +16,11 @@ from ottla.records.filter import filter_batches, outlines
 from ottla.records.legacy import LegacyBatch, split_any, valid_bytes
 from ottla.storage.cleanup.compaction_filter import CleanedTransactions, CompactionFilter, last_records
 from ottla.storage.cleanup.offset_map import OffsetMap
-from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
-from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, OFFSET_INDEX_SUFFIX, Segment
+from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment
 
 READ_BYTES: Final = 1 << 20
 _LENGTH_AT: Final = 8
@@ -28,14 +28,12 @@ _ANY_SIZE: Final = 2**31 - 1
 
 
 class Source(NamedTuple):
-    """A segment that is read; its file is leased until `Compaction.release`."""
+    """An input segment. `path` has no suffix."""
 
     base_offset: int
     next_offset: int
     size_bytes: int
     path: str
-    segment_file: SegmentFile
-    file: File
 
 
 class CleanedGroup(NamedTuple):
@@ -61,6 +59,7 @@ class Compaction:
         "_directory",
         "_filesystem",
         "_now_ms",
+        "_open_files",
         "_plan",
         "_producers",
         "_sources",
@@ -74,23 +73,17 @@ class Compaction:
     def __init__(
         self, log: PartitionLog, filesystem: FileSystem, plan: CompactionPlan, memory_bytes: int, now_ms: int
     ) -> None:
-        """Lease the input segments. Raises `OSError`."""
+        """The log's inactive segments must keep their paths until they are swapped out."""
         self._directory = log.directory
         self._config = log.config
         self._filesystem = filesystem
         self._plan = plan
+        self._open_files = OpenFiles(filesystem, limit=2)
         self._now_ms = now_ms
         self._producers = last_records(log.producers)
         self._aborted = [txn for segment in log.segments for txn in segment.txn_index]
         self._sources = [
-            Source(
-                segment.base_offset,
-                segment.next_offset,
-                segment.size_bytes,
-                segment.path,
-                segment.file,
-                segment.file.lease(),
-            )
+            Source(segment.base_offset, segment.next_offset, segment.size_bytes, segment.path)
             for segment in log.segments
             if segment.next_offset <= plan.end_offset and segment is not log.active
         ]
@@ -102,8 +95,8 @@ class Compaction:
         self.bytes_written = 0
 
     def release(self) -> None:
-        for source in self._sources:
-            source.segment_file.release()
+        """Close an unfinished output segment."""
+        self._open_files.close_idle()
 
     def steps(self) -> Iterator[CleanedGroup | None]:
         """Run the pass. Yields None after each chunk, or a group that is ready to be swapped in.
@@ -198,7 +191,7 @@ class Compaction:
         new = self._new_segment(group[0].base_offset)
         transactions.index = new.txn_index
         for source in group:
-            modified_ms = self._filesystem.modified_ms(source.segment_file.path)
+            modified_ms = self._filesystem.modified_ms(source.path + LOG_SUFFIX)
             retention.keeps_legacy_tombstones = modified_ms > self._now_ms - self._config.delete_retention_ms
             for data in self._chunks(source):
                 self._filter(data, new, retention)
@@ -208,9 +201,8 @@ class Compaction:
 
     def _new_segment(self, base_offset: int) -> Segment:
         """Create an empty `.cleaned` segment, replacing leftovers of an earlier attempt."""
-        open_files = OpenFiles(self._filesystem, limit=2)
         config = self._config._replace(segment_index_bytes=_ANY_SIZE)  # this segment never rolls
-        new = Segment(self._filesystem, open_files, self._directory, base_offset, config, CLEANED_SUFFIX)
+        new = Segment(self._filesystem, self._open_files, self._directory, base_offset, config, CLEANED_SUFFIX)
         for path in new.paths():
             self._filesystem.remove(path + CLEANED_SUFFIX)
         new.reset()
@@ -235,6 +227,9 @@ class Compaction:
             if self._filesystem.exists(path + CLEANED_SUFFIX):
                 self._filesystem.sync_file(path + CLEANED_SUFFIX)
         new.next_offset = next_offset
+        new.take_unsynced_indexes()
+        self._open_files.close_idle()
+        self._open_files = OpenFiles(self._filesystem, limit=2)  # the finished segment passes to the event loop
 
     def _chunks(self, source: Source) -> Iterator[bytes]:
         """Yield a segment in validated chunks, each of which may end in a partial batch.
@@ -243,24 +238,31 @@ class Compaction:
         """
         position = 0
         while position < source.size_bytes:
-            data = source.file.pread(min(READ_BYTES, source.size_bytes - position), position)
+            data = self._read(source, READ_BYTES, position)
             end = valid_bytes(data)
             if not end:
                 size_bytes = int.from_bytes(data[_LENGTH_AT:LOG_OVERHEAD_BYTES], "big") + LOG_OVERHEAD_BYTES
-                data = source.file.pread(size_bytes, position)
+                data = self._read(source, size_bytes, position)
                 end = valid_bytes(data)
             if not end:
-                raise KafkaStorageError(f"{source.segment_file.path} is corrupt at position {position}")
+                raise KafkaStorageError(f"{source.path}{LOG_SUFFIX} is corrupt at position {position}")
             self._check(data, source, position)
             position += end
             self.bytes_read += end
             yield data
+
+    def _read(self, source: Source, size_bytes: int, position: int) -> bytes:
+        file = self._filesystem.open(source.path + LOG_SUFFIX)
+        try:
+            return file.pread(min(size_bytes, source.size_bytes - position), position)
+        finally:
+            file.close()
 
     def _check(self, data: bytes, source: Source, position: int) -> None:
         for batch in split_any(data):
             is_in_range = source.base_offset <= batch.last_offset < source.next_offset
             if not is_in_range or not batch.is_crc_valid():
                 raise KafkaStorageError(
-                    f"{source.segment_file.path}: the batch at offset {batch.base_offset}, after position {position}, "
+                    f"{source.path}{LOG_SUFFIX}: the batch at offset {batch.base_offset}, after position {position}, "
                     "is corrupt"
                 )

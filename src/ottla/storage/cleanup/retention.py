@@ -26,7 +26,8 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from ottla.config.log_config import LogConfig
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
+from ottla.health import Problem
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.delayed_delete import DeletionQueue
@@ -45,6 +46,7 @@ from ottla.storage.log.segment import (
 _log = logging.getLogger(__name__)
 
 _LOGS_PER_STEP: Final = 50
+_RETRY_SECONDS: Final = 10.0
 _TIME_ENTRY: Final = struct.Struct(">qi")
 
 
@@ -146,12 +148,13 @@ class _Scan(NamedTuple):
     target: RetentionTarget
     bases: list[int]
     infos: list[SegmentInfo]
+    error: OSError | None = None
 
 
 class RetentionManager:
     """Applies retention to all logs, one pass at a time. Called on the event loop."""
 
-    __slots__ = ("_background", "_context", "_deletions", "_logs", "_queue", "_warned", "is_running")
+    __slots__ = ("_background", "_context", "_deletions", "_has_failed", "_logs", "_queue", "_warned", "is_running")
 
     def __init__(
         self, logs: RetentionTargets, context: LogContext, background: BackgroundTasks, deletions: DeletionQueue
@@ -161,6 +164,8 @@ class RetentionManager:
         self._background = background
         self._deletions = deletions
         self._queue: deque[RetentionTarget] = deque()
+        self._has_failed = False
+        """True if the current pass has failed for any log."""
         self._warned: set[str] = set()
         """Segments whose future timestamps were already logged."""
         self.is_running = False
@@ -169,6 +174,7 @@ class RetentionManager:
         """Start a retention pass, unless one is running."""
         if self.is_running:
             return
+        self._has_failed = False
         self._queue.extend(target for target in self._logs.retention_targets() if _may_expire(target))
         self._next()
 
@@ -176,6 +182,8 @@ class RetentionManager:
         self.is_running = bool(self._queue) and not self._background.is_stopping
         if not self.is_running:
             self._queue.clear()
+            if not self._has_failed:
+                self._context.health.resolve("retention", "pass")
             return
         batch = [self._queue.popleft() for _ in range(min(_LOGS_PER_STEP, len(self._queue)))]
         scans: list[_Scan] = []
@@ -190,17 +198,31 @@ class RetentionManager:
                 continue
             except OSError as error:
                 if self._context.filesystem.exists(target.directory):
-                    _log.warning("retention cannot scan %s: %s", target.directory, error)
+                    scans.append(_Scan(target, [], [], error))
 
     def _apply_all(self, scans: Sequence[_Scan], error: BaseException | None) -> None:
-        for scan in scans:
-            try:
-                self._apply(scan)
-            except (KafkaError, OSError) as failure:
-                _log.warning("retention cannot be applied to %s: %s", scan.target.partition, failure)
-        if error is not None:
-            _log.error("retention pass failed: %s", error)
-        self._next()
+        try:
+            for scan in scans:
+                self._try_apply(scan)
+            if error is not None:
+                self._note_failure(f"retention pass failed: {error}")
+        finally:
+            self._next()
+
+    def _try_apply(self, scan: _Scan) -> None:
+        if scan.error is not None:
+            self._note_failure(f"retention cannot scan {scan.target.directory}: {scan.error}")
+            return
+        try:
+            self._apply(scan)
+        except UnknownTopicOrPartition:  # deleted since the scan
+            pass
+        except (KafkaError, OSError) as error:
+            self._note_failure(f"retention cannot be applied to {scan.target.partition}: {error}")
+
+    def _note_failure(self, message: str) -> None:
+        self._has_failed = True
+        self._context.retries.report(Problem("retention", "pass", message), _log, self.apply_retention, _RETRY_SECONDS)
 
     def _apply(self, scan: _Scan) -> None:
         partition = scan.target.partition
@@ -211,7 +233,7 @@ class RetentionManager:
                 return
             log = self._logs.log(partition)
         is_recreated = scan.target.log not in (None, log)
-        if is_recreated or log.is_compacting or log.failure is not None:
+        if is_recreated or log.is_compacting or log.is_deleting or log.failure is not None:
             return
         known = dict(zip(scan.bases, scan.infos, strict=True))
         now_ms = self._context.clock.wall_ms()
@@ -245,7 +267,12 @@ class RetentionManager:
                 )
 
     def _remove(self, log: PartitionLog, expired: Expired) -> None:
-        taken = log.take_oldest(expired.segments)
+        try:
+            taken = log.take_oldest(expired.segments)
+        except KafkaStorageError:  # no new segment can be created; deleting the inactive ones may change that
+            if expired.segments > 1:
+                self._remove(log, expired._replace(segments=expired.segments - 1))
+            raise
         _log.info(
             "%s: deleting %d segments (%d bytes) due to %s; the log start offset is now %d",
             log.partition,
@@ -260,25 +287,43 @@ class RetentionManager:
     def _delete_files(self, log: PartitionLog, segments: Sequence[Segment]) -> None:
         """Rename the files of removed segments and schedule their deletion."""
         renamed: list[str] = []
-        paths = [path for segment in segments for path in segment.all_paths()]
 
         def done(error: BaseException | None) -> None:
-            if error is not None:
-                _log.warning("files of deleted segments cannot be renamed: %s", error)
             self._deletions.add(renamed, log.config.file_delete_delay_ms)
+            if self._logs.find_opened(log.partition) is not log:
+                return
+            if error is None:
+                log.is_deleting = False
+                self._context.health.resolve("retention", log.partition)
+            else:
+                problem = Problem("retention", log.partition, f"expired segments cannot be deleted: {error}")
+                self._context.retries.report(problem, _log, partial(self._delete_files, log, segments))
 
-        work = partial(mark_deleted, self._context.filesystem, paths, renamed)
+        log.is_deleting = True
+        for segment in segments:
+            segment.set_directory(log.directory)  # the log may have moved since the last attempt
+        work = partial(mark_deleted, self._context.filesystem, log.directory, segments, renamed)
         self._background.submit(partial(log.rename_lock.run, work), done)
 
 
-def mark_deleted(filesystem: FileSystem, paths: Iterable[str], renamed: list[str]) -> None:
-    """Rename existing files to `.deleted` in order, adding the new paths to `renamed`. Raises `OSError`."""
-    for path in paths:
-        try:
-            filesystem.rename(path, path + DELETED_SUFFIX)
-        except FileNotFoundError:
-            continue
-        renamed.append(path + DELETED_SUFFIX)
+def mark_deleted(filesystem: FileSystem, directory: str, segments: Iterable[Segment], renamed: list[str]) -> None:
+    """Rename the segments' files to `.deleted`, adding the new paths to `renamed`. Raises `OSError`.
+
+    The syncs ensure that a power cut leaves no gap between segments, and no log without any.
+    """
+    filesystem.sync_directory(directory)
+    for segment in segments:
+        for path in segment.all_paths():
+            try:
+                filesystem.rename(path, path + DELETED_SUFFIX)
+            except FileNotFoundError:
+                continue
+            except OSError:  # a longer name can need space
+                filesystem.remove(path)
+            else:
+                renamed.append(path + DELETED_SUFFIX)
+            if path == segment.file.path:  # it must not come back without its transaction index
+                filesystem.sync_directory(directory)
 
 
 def scan_segments(filesystem: FileSystem, target: RetentionTarget) -> _Scan:
@@ -317,6 +362,8 @@ def _newest_timestamp(filesystem: FileSystem, path: str) -> int:
 def _may_expire(target: RetentionTarget) -> bool:
     log, config = target.log, target.config
     if log is not None and log.log_start_offset > log.segments[0].base_offset:
+        return True
+    if log is None and target.log_start_offset:
         return True
     if log is not None and len(log.segments) == 1 and not log.active.size_bytes:
         return False

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
-from ottla.storage.fs.files import FileSystem
+from ottla.storage.fs.files import File, FileSystem
 
 POSITIONS_NAME: Final = "jafka.positions"
 _FIELDS: Final = struct.Struct(">QQQ")
@@ -59,7 +59,7 @@ class Positions:
 
     @property
     def file(self) -> SegmentFile:
-        """The file, for appending and syncing an entry off the event loop; see `encode_entry`."""
+        """The file, for appending and syncing an entry off the event loop; see `append_entry`."""
         return self._file
 
     def __len__(self) -> int:
@@ -89,7 +89,7 @@ class Positions:
         """Add an entry, if the log has grown since the last one."""
         if self and entry.position == self.last.position:
             return
-        self._file.get().append(encode_entry(entry))
+        append_entry(self._file.get(), entry)
         self._remember(entry)
 
     def remember(self, entry: Flushed) -> None:
@@ -123,6 +123,11 @@ class Positions:
         """Durably make `first` the first entry, keeping the later ones."""
         self.keep([first, *self.after(first.position)])
 
+    def forget_before(self, position: int) -> None:
+        """Drop the entries before a position from memory, not from the file."""
+        count = bisect_left(self._positions, position)
+        del self._positions[:count], self._offsets[:count], self._times[:count]
+
     def after(self, position: int) -> Iterator[Flushed]:
         """Iterate over the entries after a position."""
         return (self[index] for index in range(bisect_right(self._positions, position), len(self)))
@@ -130,8 +135,8 @@ class Positions:
     def keep(self, entries: Sequence[Flushed]) -> None:
         """Durably replace all entries."""
         self._file.retire()
-        self._filesystem.replace(self._path, b"".join(encode_entry(entry) for entry in entries))
         self._file = SegmentFile(self._open_files, self._path)
+        self._filesystem.replace(self._path, b"".join(encode_entry(entry) for entry in entries))
         for column in (self._positions, self._offsets, self._times):
             del column[:]
         for entry in entries:
@@ -144,3 +149,11 @@ class Positions:
 def encode_entry(entry: Flushed) -> bytes:
     fields = _FIELDS.pack(*entry)
     return fields + zlib.crc32(fields).to_bytes(4, "big")
+
+
+def append_entry(file: File, entry: Flushed) -> None:
+    """Append an entry, in place of one that an error left incomplete. Raises `OSError`."""
+    size_bytes = file.size()
+    if size_bytes % ENTRY_BYTES:
+        file.truncate(size_bytes - size_bytes % ENTRY_BYTES)
+    file.append(encode_entry(entry))

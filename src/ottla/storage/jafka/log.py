@@ -10,16 +10,22 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
+from ottla.health import Problem
+from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.jafka.index import Flushed, Positions
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CorruptLog
+from ottla.storage.log.write_probe import probe_write
 
 _log = logging.getLogger(__name__)
 
@@ -42,9 +48,18 @@ class JafkaLogSettings:
 class JafkaLog(ABC):
     """One partition's messages; a `Flushable`. Everything but syncs runs on the event loop."""
 
-    def __init__(self, context: LogContext, directory: str, config: LogConfig, settings: JafkaLogSettings) -> None:
+    def __init__(
+        self,
+        context: LogContext,
+        partition: TopicPartition,
+        directory: str,
+        config: LogConfig,
+        settings: JafkaLogSettings,
+    ) -> None:
         """Open the log in `directory`. Raises `OSError`, or `KafkaStorageError` if a segment is missing."""
         self.config = config
+        self.partition = partition
+        self._has_torn_end = False
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
         self.unsynced_paths: tuple[Sequence[str], Sequence[str]] | None = None
@@ -71,6 +86,10 @@ class JafkaLog(ABC):
     def _publish(self, reached: Flushed) -> None:
         """Make flushed data readable."""
 
+    @abstractmethod
+    def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
+        """Raise `CorruptLog` unless recovery may remove everything from a position in the first of `segments` on."""
+
     def _find_segments(self) -> list[JafkaSegment]:
         filesystem = self._context.filesystem
         starts = find_starts(filesystem, self._directory)
@@ -84,7 +103,8 @@ class JafkaLog(ABC):
         for index in range(1, len(segments)):
             if segments[index - 1].end != segments[index].start:
                 if not self._positions or segments[index].start <= self._positions.last.position:
-                    raise KafkaStorageError(f"{segments[index].path} does not begin where the segment before it ends")
+                    raise CorruptLog(f"{segments[index].path} does not begin where the segment before it ends")
+                self._before_truncation(segments[index - 1 :], segments[index - 1].end)
                 for segment in segments[index:]:
                     self._remove(segment)
                 self._sync_directory()
@@ -148,10 +168,12 @@ class JafkaLog(ABC):
             raise self.failure.with_traceback(None)
         segment = self._segments[-1]
         try:
+            self._trim()
             segment.file.get().append(data)
         except OSError as error:
-            raise self._undo_append(segment, error) from error
+            raise self._undo_append(segment, error, len(data)) from error
         segment.size += len(data)
+        self._context.health.resolve("append", self.partition)
         self.next_kafka_offset = next_kafka_offset
         self._unflushed_messages += count
         if segment.size > self._settings.file_size_bytes:
@@ -159,15 +181,24 @@ class JafkaLog(ABC):
         elif self._unflushed_messages >= self._settings.flush_messages:
             self.flush()
 
-    def _undo_append(self, segment: JafkaSegment, error: OSError) -> KafkaStorageError:
-        """Truncate a partial write so that appends can be retried. If that fails too, fail the log."""
-        failure = KafkaStorageError(f"{segment.path}: append failed: {error.strerror}")
-        if segment.file.is_open:  # otherwise opening failed and nothing was written
-            try:
-                segment.file.get().truncate(segment.size)
-            except OSError:
-                self.fail(failure)
-        return failure
+    def _undo_append(self, segment: JafkaSegment, error: OSError, size_bytes: int) -> KafkaStorageError:
+        """Truncate a partial write. If that fails too, the next append must do it first."""
+        self._has_torn_end = True
+        with suppress(OSError):
+            self._trim()
+        problem = Problem("append", self.partition, f"{segment.path}: append failed: {error.strerror}", is_outage=True)
+        self._context.retries.report(problem, _log, partial(self._probe, size_bytes))
+        return KafkaStorageError(problem.message)
+
+    def _trim(self) -> None:
+        if self._has_torn_end:
+            self._segments[-1].file.get().truncate(self._segments[-1].size)
+            self._has_torn_end = False
+
+    def _probe(self, size_bytes: int) -> None:
+        self._trim()
+        probe_write(self._context.filesystem, self._directory, size_bytes)
+        self._context.health.resolve("append", self.partition)
 
     def _roll(self) -> None:
         """Flush and start a new segment. On failure, the next append retries."""
@@ -175,7 +206,7 @@ class JafkaLog(ABC):
         try:
             self._segments.append(self._make_segment(self.end))
         except OSError as error:
-            _log.warning("%s: cannot roll a new segment: %s", self._directory, error)
+            _log.warning("%s: cannot roll a new segment; the next append retries: %s", self._directory, error)
         self._context.schedule_flush(self)
 
     # -- flushing -------------------------------------------------------------------------------------------------
@@ -238,7 +269,8 @@ class JafkaLog(ABC):
         """Reject further appends. Reads continue to work."""
         if self.failure is None:
             self.failure = failure
-            _log.error("log is read-only until restart: %s", failure)
+            message = f"log is read-only until restart: {failure}"
+            self._context.health.report(Problem("fsync", self.partition, message, is_outage=True), _log)
 
     # -- reading --------------------------------------------------------------------------------------------------
 
@@ -291,11 +323,13 @@ class JafkaLog(ABC):
             if not oldest.size or not (self._is_old(oldest, now_ms) or self._exceeds_size(oldest, size)):
                 return
             if len(self._segments) == 1:
+                self._trim()
                 self._segments.append(self._make_segment(oldest.end))
                 self._context.schedule_flush(self)
             self._drop_index_before(oldest.end)
             size -= oldest.size
-            self._remove(self._segments.pop(0))
+            self._remove(oldest)
+            del self._segments[0]
             self._sync_directory()
 
     def _is_old(self, segment: JafkaSegment, now_ms: int) -> bool:
@@ -316,6 +350,7 @@ class JafkaLog(ABC):
 
     def close(self) -> None:
         """Close the files. The data must be flushed already. Raises `OSError`."""
+        self._trim()
         for segment in self._segments:
             segment.file.retire()
         self._positions.close()

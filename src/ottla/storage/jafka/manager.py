@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from ottla.config.log_config import LogConfig
@@ -23,6 +24,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, UnsupportedForMessageFormat
+from ottla.health import Problem
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_TIMESTAMP,
@@ -42,6 +44,7 @@ from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
+from ottla.storage.partitions.location import PartitionLocation
 from ottla.storage.partitions.moves import LogMoves
 
 _log = logging.getLogger(__name__)
@@ -89,17 +92,31 @@ class JafkaLogs:
         if log is None:
             location = self._registry.location(partition)
             location.check_usable(partition)
-            path = location.directory.partition_path(partition)
             try:
-                names = self._loader.take_new_paths(partition)
-                log = JafkaTopicLog(
-                    self._context, partition, path, location.config, self._settings, is_clean=location.is_clean
-                )
-            except OSError as error:
-                raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error
-            log.unsynced_paths = names
-            location.is_clean = True
-            self._topic_logs[partition] = log
+                log = self._topic_logs[partition] = self._open(partition, location)
+            except KafkaStorageError as error:
+                self._loader.report_failed_open(partition, error, self.of_topic)
+                raise
+            self._context.health.resolve("open", partition)
+        return log
+
+    def _open(self, partition: TopicPartition, location: PartitionLocation) -> JafkaTopicLog:
+        self._loader.ensure_created(partition)
+        path = location.directory.partition_path(partition)
+        try:
+            log = JafkaTopicLog(
+                self._context,
+                partition,
+                path,
+                location.config,
+                self._settings,
+                is_clean=location.is_clean,
+                may_have_holes=location.directory.may_have_holes,
+            )
+        except OSError as error:
+            raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error
+        log.unsynced_paths = self._loader.take_new_paths(partition)
+        location.is_clean = True
         return log
 
     def mirror_of(self, partition: TopicPartition, kafka_offset: int) -> JafkaMirror:
@@ -116,7 +133,9 @@ class JafkaLogs:
             location.check_usable(partition)
             path = location.directory.partition_path(partition)
             try:
-                log = JafkaMirror(self._context, path, location.config, self._settings, kafka_offset=kafka_offset)
+                log = JafkaMirror(
+                    self._context, partition, path, location.config, self._settings, kafka_offset=kafka_offset
+                )
             except OSError as error:
                 raise KafkaStorageError(f"the Jafka mirror of {partition} cannot be opened: {error}") from error
             self._mirrors[partition] = log
@@ -134,10 +153,8 @@ class JafkaLogs:
     def recover(self) -> None:
         for partition in self._topic_partitions():
             if not self._registry.location(partition).is_clean:
-                try:
+                with suppress(KafkaStorageError):  # already reported
                     self.of_topic(partition)
-                except KafkaError as error:
-                    _log.error("%s", error)
 
     def apply_retention(self) -> None:
         """Apply retention to all topic logs and open mirrors, a few per event-loop iteration."""
@@ -154,7 +171,10 @@ class JafkaLogs:
                 elif self._manager.contains(partition) and self._registry.location(partition).config.is_jafka:
                     self.of_topic(partition).apply_retention()
             except (OSError, KafkaError) as error:
-                _log.warning("retention cannot be applied to %s: %s", partition, error)
+                message = f"retention cannot be applied to {partition}: {error}"
+                self._context.health.report(Problem("jafka-retention", partition, message), _log)
+            else:
+                self._context.health.resolve("jafka-retention", partition)
         if self._retention_queue:
             self._context.offload.call_soon(self._continue_retention)
 

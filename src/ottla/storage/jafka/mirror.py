@@ -6,28 +6,43 @@ client has seen it, and the records are still in the Kafka log.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from functools import partial
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
+from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File
-from ottla.storage.jafka.index import Flushed, encode_entry
+from ottla.storage.jafka.index import Flushed, append_entry
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
+from ottla.storage.jafka.segment import JafkaSegment
 from ottla.storage.log.context import LogContext
+
+_log = logging.getLogger(__name__)
 
 
 class JafkaMirror(JafkaLog):
     """The mirror of one partition."""
 
     def __init__(
-        self, context: LogContext, directory: str, config: LogConfig, settings: JafkaLogSettings, *, kafka_offset: int
+        self,
+        context: LogContext,
+        partition: TopicPartition,
+        directory: str,
+        config: LogConfig,
+        settings: JafkaLogSettings,
+        *,
+        kafka_offset: int,
     ) -> None:
         """Open the mirror, or create one whose position 0 is `kafka_offset`. Raises the same errors as `JafkaLog`."""
         self._first_kafka_offset = kafka_offset
-        super().__init__(context, directory, config, settings)
+        self._index_error: OSError | None = None
+        """Why the last flush could not append its index entry."""
+        super().__init__(context, partition, directory, config, settings)
 
     def _find_end(self) -> Flushed:
         """Truncate the index and the last segment to the shorter of the two."""
@@ -58,30 +73,39 @@ class JafkaMirror(JafkaLog):
         if self._flushing.position != self._positions.last.position:
             index_file = self._positions.file
             try:
-                work.add_last(partial(_append_entry, index_file.lease(), encode_entry(self._flushing)), index_file)
+                work.add_last(partial(self._append_entry, index_file.lease(), self._flushing), index_file)
             except OSError:
                 work.release()
                 raise
         return work
 
-    def _publish(self, reached: Flushed) -> None:
-        if self._context.syncs_appends:
-            self._positions.remember(reached)
+    def _append_entry(self, file: File, entry: Flushed) -> None:
+        try:
+            append_entry(file, entry)
+        except OSError as error:  # unlike a failed fsync, this can be repeated
+            self._index_error = error
         else:
-            self._index(reached)
+            file.sync()
+
+    def _publish(self, reached: Flushed) -> None:
+        error, self._index_error = self._index_error, None
+        if not self._context.syncs_appends:
+            try:
+                self._positions.append(reached)
+                error = None
+            except OSError as failure:
+                error = failure
+        if error is not None:  # a restart would convert again what clients have already read
+            message = f"{self._directory}: cannot write the position index: {error.strerror}"
+            self._context.retries.report(Problem("mirror", self.partition, message, is_outage=True), _log, self.flush)
+            return
+        self._context.health.resolve("mirror", self.partition)
+        self._positions.remember(reached)
         self._positions.forget_inner(self._segments[-1].start)
         self.readable = reached
 
-    def _index(self, reached: Flushed) -> None:
-        try:
-            self._positions.append(reached)
-        except OSError as error:  # a restart would convert again what clients have already read
-            self.fail(KafkaStorageError(f"{self._directory}: cannot write the position index: {error.strerror}"))
+    def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
+        """Allow it: the records are still in the Kafka log."""
 
     def _drop_index_before(self, position: int) -> None:
         """Do nothing: the next startup drops obsolete entries."""
-
-
-def _append_entry(file: File, entry: bytes) -> None:
-    file.append(entry)
-    file.sync()

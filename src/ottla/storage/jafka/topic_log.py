@@ -7,7 +7,7 @@ the file, the oldest message gets offset 0.
 Records have only a value: no key, headers, timestamp or leader epoch. Kafka batches are appended as uncompressed
 messages and rejected if they carry more than values and timestamps. Timestamp lookups use flush times.
 
-After an unclean shutdown, the last segment and all unindexed data are validated and truncated at the first corruption.
+After an unclean shutdown, the last segment and all unindexed data are validated. Only a torn tail is truncated.
 Older segments written by a Jafka server are not truncated: Kafka clients skip to the next segment, and Jafka clients
 get the bytes.
 """
@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -29,16 +29,20 @@ from ottla.errors import (
     KafkaStorageError,
     OffsetOutOfRange,
 )
+from ottla.health import Problem
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
+from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
+from ottla.storage.jafka.scan import invalid_ranges, walk_valid
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path, walk_file
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CORRUPT_MARKER, clear_marker, mark_corrupt, save_removed
 
 _log = logging.getLogger(__name__)
 
@@ -60,12 +64,14 @@ class JafkaTopicLog(JafkaLog):
         settings: JafkaLogSettings,
         *,
         is_clean: bool,
+        may_have_holes: bool = True,
     ) -> None:
-        """Open the log; without `is_clean` its last segment is checked. Raises as `JafkaLog`."""
-        self.partition = partition
+        """Open the log; without `is_clean` its last segment is checked. See `LoadPoint`. Raises as `JafkaLog`."""
+        is_marked = context.filesystem.exists(f"{directory}/{CORRUPT_MARKER}")
         self.truncated_bytes = 0
         """Bytes that recovery truncated."""
-        self._is_clean = is_clean
+        self._is_clean = is_clean and not is_marked
+        self._may_have_holes = may_have_holes and not is_clean and not is_marked
         self._is_foreign = False
         """True if the log has no position index yet."""
         self._pending: deque[Ticket] = deque()
@@ -76,7 +82,10 @@ class JafkaTopicLog(JafkaLog):
         if context.filesystem.exists(f"{directory}/{MARK}"):
             paths = [(start, segment_path(directory, start)) for start in find_starts(context.filesystem, directory)]
             rewrite_unflushed(context.filesystem, directory, paths)
-        super().__init__(context, directory, config, settings)
+            self._may_have_holes = not is_marked
+        super().__init__(context, partition, directory, config, settings)
+        if is_marked:
+            clear_marker(context.filesystem, directory)
 
     # ---- offsets and recovery
 
@@ -101,7 +110,7 @@ class JafkaTopicLog(JafkaLog):
             raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
             self._positions.begin_at(self._find_start(first))
-        self._positions.cut(last.end if self._is_clean else last.start)
+        self._positions.cut(last.end if self._is_clean else self._check_indexed(last))
         if self._needs_sync:
             self._sync_directory()
         known = self._positions.last
@@ -109,6 +118,16 @@ class JafkaTopicLog(JafkaLog):
             if segment.end > known.position and segment.start <= self.end:
                 known = self._count_from(known, segment)
         return known
+
+    def _check_indexed(self, last: JafkaSegment) -> int:
+        """Validate the indexed part of the last segment and return where it ends. A repair needs the index intact."""
+        indexed_end = min(self._positions.last.position, last.end)
+        if indexed_end <= last.start:
+            return last.start
+        position = last.start + walk_valid(last.file.get(), 0, indexed_end - last.start).end
+        if position < indexed_end:
+            self._check_is_torn([last], position)
+        return position
 
     @property
     def _needs_sync(self) -> bool:
@@ -144,11 +163,37 @@ class JafkaTopicLog(JafkaLog):
         """Truncate or skip corrupt data, as the module docstring describes."""
         is_ours = not self._is_clean and not self._is_foreign
         if is_ours or segment is self._segments[-1]:
+            self._before_truncation(self._segments[self._segments.index(segment) :], position)
             self.truncated_bytes = self.end - position
             _log.warning("%s: truncating %d bytes from position %d", segment.path, self.truncated_bytes, position)
             self._truncate(position)
         else:
-            _log.error("%s is corrupt: skipping its last %d bytes", segment.path, segment.end - position)
+            message = f"{segment.path} is corrupt: skipping its last {segment.end - position} bytes"
+            self._context.health.report(Problem("corruption", self.partition, message), _log)
+
+    def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
+        if self._check_is_torn(segments, position):
+            for one in segments:
+                if one.end > position:
+                    start = max(position - one.start, 0)
+                    path = save_removed(self._context.filesystem, one.path, one.file.get(), start, one.size)
+                    _log.warning("%s: saved the truncated bytes as %s", self.partition, path)
+
+    def _check_is_torn(self, segments: Sequence[JafkaSegment], position: int) -> bool:
+        """Raise `CorruptLog` unless the crash explains invalid data. Returns True if intact messages follow it."""
+        first, *later = segments
+        invalid = next(invalid_ranges(first.file.get(), position - first.start), None)
+        is_followed = (invalid is not None and invalid.end < first.size) or any(one.size for one in later)
+        if self._is_foreign:  # nothing is known about the other server's flushes
+            is_corrupt = is_followed
+        else:
+            is_complete = is_followed or (invalid is not None and invalid.is_one_message)
+            was_durable = self._context.syncs_appends and position < self._positions.last.position
+            is_corrupt = was_durable or (is_complete and not self._may_have_holes)
+        if is_corrupt:
+            problem = f"{first.path} is corrupt at byte {position - first.start}"
+            raise mark_corrupt(self._context.filesystem, self._directory, problem)
+        return is_followed
 
     def _count(self, segment: JafkaSegment, position: int, limit: int) -> Iterator[Walked]:
         """Count the records between two positions; see `segment.walk_file`."""
@@ -175,7 +220,7 @@ class JafkaTopicLog(JafkaLog):
         try:
             self._positions.append(reached)
         except OSError as error:  # the next startup rebuilds missing entries
-            _log.warning("%s: cannot write the position index: %s", self._directory, error)
+            _log.warning("%s: cannot write the position index; the next flush retries: %s", self._directory, error)
 
     def fail_flush(self, error: BaseException) -> None:
         if self.failure is None:
@@ -311,7 +356,8 @@ class JafkaTopicLog(JafkaLog):
             self._positions.begin_at(self._position_of(before_offset))
             self._context.notify_soon(self.partition)
             while len(self._segments) > 1 and self._segments[0].end <= self.start:
-                self._remove(self._segments.pop(0))
+                self._remove(self._segments[0])
+                del self._segments[0]
                 self._sync_directory()
         return self.log_start_offset
 
@@ -340,7 +386,13 @@ class JafkaTopicLog(JafkaLog):
         if found.position < position:  # its index entry could not be written
             count = sum(walked.records for walked in self._count(self._segments[0], found.position, position))
             found = Flushed(position, found.kafka_offset + count, found.time_ms)
-        self._positions.begin_at(found)
+        try:
+            self._positions.begin_at(found)
+        except OSError as error:
+            if not is_out_of_space(error) or found != self._positions.at_position(position):
+                raise
+            self._positions.file.get().sync()  # startup finds the new start from this entry
+            self._positions.forget_before(position)
         self._context.notify_soon(self.partition)
 
     def close(self) -> None:

@@ -25,10 +25,12 @@ from ottla.clock import Clock
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.model import METADATA_TOPIC, AppendOrigin, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
+from ottla.storage.flush.failure_marker import MARK
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, RecoveryPoint
@@ -99,6 +101,7 @@ class MetadataLog:
         "_loaded_end",
         "_manager",
         "_node_id",
+        "_obsolete",
         "_opened",
         "_path",
         "_recovery_point",
@@ -137,6 +140,7 @@ class MetadataLog:
         self._loaded_end: int | None = None
         """The offset after the last loaded record."""
         self._opened: PartitionLog | None = None
+        self._obsolete: list[str] = []
         self._last_timestamp_ms = -1
         self._leader_epoch = 0
         self._reserved_in: Segment | None = None
@@ -271,7 +275,7 @@ class MetadataLog:
         found: str | None = None
         if good.corruption is not None:
             found = f"{self._segments.path(good.corruption.base_offset)} is corrupt at byte {good.corruption.position}"
-            if point is None and good.corruption.is_inside:
+            if good.corruption.is_inside and (point is None or not self._may_have_holes):
                 raise KafkaStorageError(f"{found}, before its end")
         if point is not None and end < point.offset:
             raise KafkaStorageError(
@@ -281,6 +285,10 @@ class MetadataLog:
         if found is not None:
             _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
         self._corruption = good.corruption
+
+    @property
+    def _may_have_holes(self) -> bool:
+        return self.directory.may_have_holes or self._filesystem.exists(f"{self._path}/{MARK}")
 
     def _find_recovery_point(self) -> RecoveryPoint | None:
         """Return the recovery point, or None if another broker has written to the log since."""
@@ -368,18 +376,27 @@ class MetadataLog:
             now_ms=self._clock.wall_ms(),
         )
         self.record_bytes_since_snapshot = 0
+        self._apply_retention()
+
+    def _apply_retention(self) -> None:
         try:
+            self._remove_obsolete_files()
             self._remove_old()
         except OSError as error:
-            _log.warning("old metadata cannot be removed: %s", error)
+            problem = Problem("retention", METADATA_PARTITION, f"old metadata cannot be removed: {error}")
+            self._manager.retries.report(problem, _log, self._apply_retention)
+        else:
+            self._manager.health.resolve("retention", METADATA_PARTITION)
 
     def _sync_log(self) -> None:
-        try:
-            for segment in self._log.segments[-2:]:  # older ones were synced since they were rolled
-                segment.file.get().sync()
-        except OSError as error:  # a retry would wrongly succeed
-            self._log.fail_flush(error)
-            raise
+        for segment in self._log.segments:
+            if segment.next_offset >= self._log.flushed_offset:
+                file = segment.file.get()
+                try:
+                    file.sync()
+                except OSError as error:  # a retry would wrongly succeed
+                    self._log.fail_flush(error)
+                    raise
 
     def _remove_old(self) -> None:
         """Delete the oldest snapshots by age and size, and the segments before the remaining ones, as Kafka does."""
@@ -402,9 +419,14 @@ class MetadataLog:
         count = sum(following.base_offset <= offset for following in segments[1:])
         taken = self._log.take_oldest(count) if count else []
         for segment in taken:
-            for path in reversed(segment.all_paths()):  # the log file last, or a crash would orphan the others
-                self._filesystem.remove(path)
+            self._obsolete.extend(reversed(segment.all_paths()))  # the log file last, or a crash would orphan the rest
+        self._remove_obsolete_files()
         return sum(segment.size_bytes for segment in taken)
+
+    def _remove_obsolete_files(self) -> None:
+        while self._obsolete:
+            self._filesystem.remove(self._obsolete[0])
+            del self._obsolete[0]
 
 
 def _check_shard(shard: Shard) -> None:

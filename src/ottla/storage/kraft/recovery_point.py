@@ -10,6 +10,7 @@ applies if `quorum-state` has the same epoch; otherwise another broker has writt
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.records.crc32c import crc32c
@@ -64,7 +65,7 @@ class MetadataRecoveryPoint:
         """Durably record that all records below `offset` are on disk.
 
         If the write fails, the file is deleted, so that recovery treats every record as acknowledged. Raises `OSError`
-        if that fails too, or if file descriptors ran out, which is retriable.
+        if file descriptors ran out, which is retriable.
         """
         if offset <= self._offset:
             return
@@ -76,7 +77,8 @@ class MetadataRecoveryPoint:
         except OSError as error:
             if is_out_of_descriptors(error):
                 raise
-            self._delete()
+            with suppress(OSError):  # the old entry is still a lower bound, and the next flush replaces the file
+                self._delete()
 
     def _append(self, offset: int) -> None:
         file = self._filesystem.open(self.path)

@@ -111,7 +111,11 @@ class MetadataSnapshots:
             leader_epoch=snapshot.epoch,
         )
         path = f"{self._path}/{snapshot.file_name}"
-        self._filesystem.replace(path, bytes(data))
+        try:
+            self._filesystem.replace(path, bytes(data))
+        except OSError:
+            self.remove_unfinished()  # each attempt has another name
+            raise
         self._filesystem.make_read_only(path)
 
     def keep_voters(self, batch: RecordBatch) -> None:

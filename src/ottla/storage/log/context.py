@@ -12,6 +12,7 @@ from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.retries import Retries
 
 
 class LogContext:
@@ -24,6 +25,7 @@ class LogContext:
         "offload",
         "on_advance",
         "open_files",
+        "retries",
         "schedule_flush",
         "syncs_appends",
     )
@@ -41,6 +43,7 @@ class LogContext:
     ) -> None:
         self.clock = clock
         self.health = Health() if health is None else health
+        self.retries = Retries(self.health, clock)
         self.filesystem = filesystem
         self.offload = offload
         self.open_files = open_files

@@ -162,7 +162,12 @@ class _IndexFile(ABC):
         """Write the file if it is missing or out of date."""
         is_there = self._filesystem.exists(self.path)
         if self._is_dirty or not is_there:
-            self._filesystem.write(self.path, self._entries)
+            try:
+                self._filesystem.write(self.path, self._entries)
+            except OSError:
+                self._is_dirty = True
+                self._filesystem.remove(self.path)  # a partial index would pass for a complete one
+                raise
             self._is_dirty = False
             if is_there or self._entries:  # a new empty index needs no sync: it is rebuilt if lost
                 self._is_synced = False

@@ -24,8 +24,8 @@ from ottla.engine import (
     Ticket,
 )
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
+from ottla.health import Problem
 from ottla.model import (
-    NO_OFFSET,
     NO_TIMESTAMP_MS,
     AppendOrigin,
     TopicPartition,
@@ -46,6 +46,7 @@ from ottla.storage.log.reader import read_segments
 from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
+from ottla.storage.log.write_probe import probe_write
 
 _log = logging.getLogger(__name__)
 
@@ -56,6 +57,8 @@ _stamp: Final = struct.Struct(">qii").pack_into
 
 _MAX_UNBOXED: Final = 2**61
 """Compiled code compares larger numbers as objects."""
+_MAX_UNFLUSHED_SEGMENTS: Final = 8
+"""A flush holds a descriptor for each rolled segment."""
 _LENGTH_END: Final = 12
 """The position from which a batch's length is counted."""
 
@@ -65,9 +68,9 @@ class PartitionLog:
 
     __slots__ = (
         "_context",
-        "_failed_write_offset",
         "_flush_messages",
         "_flushing",
+        "_is_append_failing",
         "_pending",
         "_roll_limits",
         "_segments",
@@ -80,6 +83,7 @@ class PartitionLog:
         "flushed_offset",
         "high_watermark",
         "is_compacting",
+        "is_deleting",
         "is_moving",
         "journal",
         "last_timed_flush",
@@ -126,6 +130,8 @@ class PartitionLog:
         """Bytes that recovery truncated."""
         self.is_compacting = False
         """True while the cleaner rewrites segments; retention must not delete them."""
+        self.is_deleting = False
+        """True while retention removes files; later segments must not be deleted or compacted before those."""
         self.on_roll: Callable[[Segment], None] | None = None
         """Called with each rolled segment, instead of writing a producer snapshot."""
         self.on_synced: Callable[[int], None] | None = None
@@ -138,7 +144,7 @@ class PartitionLog:
         self._segments = SegmentList(segments)
         self._pending: deque[Ticket] = deque()
         self._flushing: FlushWork | None = None
-        self._failed_write_offset = NO_OFFSET
+        self._is_append_failing = False
         self.active = segments[-1]
         self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
         self._roll_limits = RollLimits(self.active, self.config)
@@ -196,6 +202,7 @@ class PartitionLog:
                 producer_id, producer_epoch, base_sequence, base_offset, last_offset, max_timestamp_ms, is_transactional
             )
             produced = ProducerAppend(metadata, batch, is_control=attributes & CONTROL_BIT != 0)
+            self.producers.append_time_ms = self._context.clock.wall_ms()
             duplicate = produced.check(self.producers, origin, transaction_version)
             if duplicate is not None:
                 return self._duplicate_ticket(duplicate)
@@ -203,8 +210,9 @@ class PartitionLog:
         size_bytes = len(batch)
         if self._roll_limits.should_roll(size_bytes, max_timestamp_ms, last_offset):
             try:
-                active = self._roll_for(size_bytes)
-            except KafkaStorageError:
+                active = self._roll_for(size_bytes, origin)
+            except KafkaStorageError as failure:
+                self._report_failed_append(failure, size_bytes)
                 self._note_failed_write(produced)
                 raise
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
@@ -215,12 +223,12 @@ class PartitionLog:
         except OSError as error:
             _stamp(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
             self._note_failed_write(produced)
-            raise self._undo_append(error) from error
+            raise self._undo_append(error, size_bytes) from error
         self.log_end_offset = last_offset + 1
         if active.size_bytes == size_bytes:
             self._roll_limits = RollLimits(self.active, self.config)
         if produced is not None:
-            self._apply_batch(produced)
+            produced.apply(self.producers, active)
         ticket = self._new_ticket(base_offset, last_offset, log_append_time_ms)
         self._publish()
         return ticket
@@ -239,6 +247,7 @@ class PartitionLog:
             return ()
         if not active.has_index_capacity(len(metadata)):
             return ()
+        self.producers.append_time_ms = self._context.clock.wall_ms()
         written: list[memoryview | bytearray] = []
         for at in range(len(metadata)):
             buffer = batches[at].buffer
@@ -249,7 +258,9 @@ class PartitionLog:
         except OSError as error:
             for part in written:
                 _stamp(part, 0, 0, len(part) - _LENGTH_END, leader_epoch)
-            raise self._undo_append(error) from error
+            if metadata[0].producer_id >= 0:
+                self.producers.note_failed_write(metadata[0])
+            raise self._undo_append(error, len(written[0])) from error
         tickets: list[Ticket] = []
         for at in range(len(metadata)):
             entry = metadata[at]
@@ -313,6 +324,8 @@ class PartitionLog:
     def _publish(self) -> None:
         """Make the appended batches readable: after a flush under `fsync`, at once under `os`."""
         context = self._context
+        if self._is_append_failing:
+            self._resolve_failed_append()
         if self.journal is not None:
             self.journal.commit()
         elif context.syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
@@ -324,14 +337,6 @@ class PartitionLog:
         """Keep a producer's later batches from overtaking one that could not be written."""
         if produced is not None:
             produced.note_failed_write(self.producers)
-
-    def _apply_batch(self, produced: ProducerAppend) -> None:
-        try:
-            produced.apply(self.producers, self.active)
-        except OSError as error:  # the batch is written; recovery rebuilds the index
-            self.fail(KafkaStorageError(f"{self.partition}: cannot write the transaction index: {error.strerror}"))
-            assert self.failure is not None
-            raise self.failure from error
 
     def _duplicate_ticket(self, duplicate: ProducedBatch) -> Ticket:
         """Return the original batch's offsets. The original may still be waiting for its flush."""
@@ -350,18 +355,33 @@ class PartitionLog:
             self._context.schedule_flush(self)
         return ticket
 
-    def _undo_append(self, error: OSError) -> KafkaStorageError:
-        """Truncate a partial write so that appends can be retried. If that fails too, fail the log."""
+    def _undo_append(self, error: OSError, size_bytes: int) -> KafkaStorageError:
+        """Truncate a partial write. If that fails too, the next append must do it first."""
         failure = KafkaStorageError(f"{self.partition}: append failed: {error.strerror}")
         if self.active.file.is_open:  # otherwise opening failed and nothing was written
             try:
-                self.active.file.get().truncate(self.active.size_bytes)
+                if self.active.file.get().size() != self.active.size_bytes:  # truncating releases preallocated space
+                    self.active.trim()
             except OSError:
-                self.fail(failure)
-        if self._failed_write_offset != self.log_end_offset:  # log once, however often producers retry
-            self._failed_write_offset = self.log_end_offset
-            _log.error("%s; the log still accepts appends", failure)
+                self.active.has_torn_end = self.active.is_full = True
+        self._report_failed_append(failure, size_bytes)
         return failure
+
+    def _report_failed_append(self, failure: KafkaStorageError, size_bytes: int) -> None:
+        self._is_append_failing = True
+        problem = Problem("append", self.partition, str(failure), is_outage=True)
+        self._context.retries.report(problem, _log, partial(self._probe, size_bytes))
+
+    def _probe(self, size_bytes: int) -> None:
+        self.active.file.get()
+        if self.active.has_torn_end:
+            self.active.trim()
+        probe_write(self._context.filesystem, self.directory, size_bytes)
+        self._resolve_failed_append()
+
+    def _resolve_failed_append(self) -> None:
+        self._is_append_failing = False
+        self._context.health.resolve("append", self.partition)
 
     def _enter_epoch(self, leader_epoch: int, base_offset: int) -> None:
         if self.epochs.replay(leader_epoch, base_offset):
@@ -398,29 +418,35 @@ class PartitionLog:
         self.active.configure(config)
         self._roll_limits = RollLimits(self.active, self.config)
 
-    def _roll_for(self, size_bytes: int) -> Segment:
+    def _roll_for(self, size_bytes: int, origin: AppendOrigin) -> Segment:
         """Roll for a batch that does not fit. Raises `RecordListTooLarge` if it exceeds the segment size."""
         max_bytes = self._roll_limits.max_bytes
         if size_bytes > max_bytes:
             raise RecordListTooLarge(f"a batch of {size_bytes} bytes is larger than a segment ({max_bytes})")
-        return self.roll()
+        try:
+            return self.roll()
+        except KafkaStorageError:
+            if origin is not AppendOrigin.RAFT_LEADER or self.active.is_full:
+                raise
+            return self.active  # it has reserved the space for deleting topics on a full disk
 
-    def roll(self) -> Segment:
-        """Start a new segment at the log end offset. Raises `KafkaStorageError`."""
+    def roll(self, *, is_expired: bool = False) -> Segment:
+        """Start a new segment at the log end offset. Raises `KafkaStorageError`.
+
+        If the old one `is_expired`, its derived files are optional, so that retention works on a full disk.
+        """
         context, old = self._context, self.active
         try:
             if old.has_torn_end:
                 old.trim()
             if old.base_offset == self.log_end_offset and not old.size_bytes:
                 return old
-            old.become_inactive()
-            if self.config.preallocate:
-                old.trim()
-            if self.on_roll is None:
-                self.store_snapshot()
-            new = Segment(context.filesystem, context.open_files, self.directory, self.log_end_offset, self.config)
-            new.created_ms = context.clock.wall_ms()
-            new.create(self.config)
+            try:
+                self._finish_active()
+            except OSError:
+                if not is_expired:
+                    raise
+            new = self._create_segment(self.config._replace(preallocate=False) if is_expired else self.config)
         except OSError as error:
             raise KafkaStorageError(f"{self.partition}: cannot roll a new segment: {error.strerror}") from error
         self._segments.add(new)
@@ -428,18 +454,43 @@ class PartitionLog:
         self.active = new
         if self.on_roll is not None:
             self.on_roll(old)
+        else:
+            self._segments.add_warm(old)
         self._roll_limits = RollLimits(self.active, self.config)
-        if context.syncs_appends:
+        if context.syncs_appends or len(self.pending_flush.rolled) >= _MAX_UNFLUSHED_SEGMENTS:
             context.schedule_flush(self)
         if self.journal is not None and self.config.is_compacted:
             self.journal.release_soon()
+        return new
+
+    def _finish_active(self) -> None:
+        self.active.become_inactive()
+        if self.config.preallocate:
+            self.active.trim()
+        if self.on_roll is None:
+            self.store_snapshot()
+
+    def _create_segment(self, config: LogConfig) -> Segment:
+        context = self._context
+        new = Segment(context.filesystem, context.open_files, self.directory, self.log_end_offset, config)
+        new.created_ms = context.clock.wall_ms()
+        try:
+            new.create(config)
+        except OSError:
+            if context.filesystem.exists(new.file.path):  # further appends to the old segment would overlap it
+                self.active.is_full = True
+            raise
         return new
 
     def store_snapshot(self) -> None:
         """Write a producer snapshot, unsynced: a torn one fails its CRC and is rebuilt from the log."""
         self.producers.expire(self._context.clock.wall_ms())
         path = f"{self.directory}/{format_offset(self.log_end_offset)}{SNAPSHOT_SUFFIX}"
-        self._context.filesystem.write(path, encode_snapshot(self.producers))
+        try:
+            self._context.filesystem.write(path, encode_snapshot(self.producers))
+        except OSError:
+            self._context.filesystem.remove(path)
+            raise
 
     # ---- moving
 
@@ -548,7 +599,8 @@ class PartitionLog:
         """Reject further appends and fail the pending ones. Reads continue to work."""
         if self.failure is None:
             self.failure = failure
-            _log.error("log is read-only until restart: %s", failure)
+            message = f"log is read-only until restart: {failure}"
+            self._context.health.report(Problem("fsync", self.partition, message, is_outage=True), _log)
         self.settle_pending(failure)
 
     def settle_pending(self, error: KafkaError) -> None:
@@ -598,7 +650,7 @@ class PartitionLog:
     def take_oldest(self, count: int) -> list[Segment]:
         """Remove and return the oldest segments, rolling first if that is all of them. The caller deletes the files."""
         if count == len(self._segments.all):
-            self.roll()
+            self.roll(is_expired=True)
         taken = self._segments.all[:count]
         self.replace_segments(taken, [])
         self._raise_start(self._segments.all[0].base_offset)
@@ -654,7 +706,7 @@ class PartitionLog:
         """
         if self.failure is None:
             self.active.become_inactive()
-            if self.config.preallocate:
+            if self.config.preallocate or self._is_append_failing:
                 self.active.trim()
             self.store_snapshot()
             for path in self._take_unsynced_indexes():
@@ -670,6 +722,7 @@ class PartitionLog:
     def discard(self, error: KafkaError) -> None:
         """Close a log that is being deleted: fail pending appends and stop threads from renaming its files."""
         self.rename_lock.revoke()
+        self._context.health.forget(self.partition)
         self.failure = KafkaStorageError(f"{self.partition} was deleted")
         if self.journal is not None:
             self.journal.discard()

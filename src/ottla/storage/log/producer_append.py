@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from ottla.model import AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.control import EndTransactionMarker, marker_of
@@ -37,6 +39,9 @@ class ProducerAppend:
 
     def apply(self, producers: ProducerStates, segment: Segment) -> None:
         apply_batch(producers, segment, self._metadata, self._marker, is_control=self._is_control)
+        if self._is_control:
+            with suppress(OSError):  # the roll or shutdown repeats it; until then, recovery rebuilds the file
+                segment.txn_index.store()
 
 
 def apply_batch(

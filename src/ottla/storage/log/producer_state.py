@@ -13,7 +13,8 @@ are Kafka's:
   oldest transaction that is open or whose marker is not yet below the high watermark.
 
 A `.snapshot` file (version 1, CRC-32C, count, 46 bytes per producer) stores only each producer's last batch. Producers
-without an open transaction expire after `producer.id.expiration.ms`.
+without an open transaction expire `producer.id.expiration.ms` after their last append. Kafka counts from the records'
+timestamp, and so forgets an active producer of old records.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from ottla.storage.log.txn_index import AbortedTxn
 RETAINED_BATCHES: Final = 5
 MAX_SEQUENCE: Final = 2**31 - 1
 NO_COORDINATOR_EPOCH: Final = -1
+RECOVERY_GRACE_MS: Final = 60 * 60 * 1000
 
 _CLIENT: Final = AppendOrigin.CLIENT  # looking up an enum member is slow
 _REPLICATION: Final = AppendOrigin.REPLICATION
@@ -134,6 +136,7 @@ class ProducerState:
     """
 
     __slots__ = (
+        "active_ms",
         "coordinator_epoch",
         "current_txn_first_offset",
         "last_timestamp_ms",
@@ -147,6 +150,8 @@ class ProducerState:
         self.producer_epoch = NO_PRODUCER_EPOCH
         self.coordinator_epoch = NO_COORDINATOR_EPOCH
         self.last_timestamp_ms = NO_TIMESTAMP_MS
+        self.active_ms = NO_TIMESTAMP_MS
+        """The time from which expiration counts."""
         self.current_txn_first_offset: int | None = None
         self.packed_batches = b""
 
@@ -216,13 +221,15 @@ def follows(batch: BatchMetadata, before: BatchMetadata) -> bool:
 class ProducerStates:
     """All producers of one log."""
 
-    __slots__ = ("_oldest_timestamp_ms", "_open_txns", "_producers", "_unstable_txns", "expiration_ms")
+    __slots__ = ("_oldest_active_ms", "_open_txns", "_producers", "_unstable_txns", "append_time_ms", "expiration_ms")
 
     def __init__(self, expiration_ms: int) -> None:
         self.expiration_ms = expiration_ms
+        self.append_time_ms = NO_TIMESTAMP_MS
+        """The broker's time for the batches that are applied next."""
         self._producers: dict[int, ProducerState] = {}
-        self._oldest_timestamp_ms = _NO_OLDEST_MS
-        """No producer's last timestamp is lower, so that `expire` can usually skip its scan."""
+        self._oldest_active_ms = _NO_OLDEST_MS
+        """No producer's `active_ms` is lower, so that `expire` can usually skip its scan."""
         self._open_txns: dict[int, int] = {}
         """Producer id to the first offset of its open transaction, oldest first."""
         self._unstable_txns: dict[int, int] = {}
@@ -334,15 +341,15 @@ class ProducerStates:
 
     def expire(self, now_ms: int) -> None:
         """Expire inactive producers that have no open transaction."""
-        if now_ms - self._oldest_timestamp_ms < self.expiration_ms:
+        if now_ms - self._oldest_active_ms < self.expiration_ms:
             return
-        self._oldest_timestamp_ms = _NO_OLDEST_MS
+        self._oldest_active_ms = _NO_OLDEST_MS
         expired: list[int] = []
         for state in self._producers.values():
             if self._is_expired(state, now_ms):
                 expired.append(state.producer_id)
             else:
-                self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, state.last_timestamp_ms)
+                self._oldest_active_ms = min(self._oldest_active_ms, state.active_ms)
         for producer_id in expired:
             del self._producers[producer_id]
 
@@ -351,20 +358,25 @@ class ProducerStates:
         self._open_txns.clear()
         self._unstable_txns.clear()
 
+    def begin_recovery(self, now_ms: int) -> None:
+        """Keep the producers that are loaded or replayed next long enough to retry. Append times are not stored."""
+        self.append_time_ms = now_ms - max(self.expiration_ms - RECOVERY_GRACE_MS, 0)
+
     def load(self, states: Iterable[ProducerState], now_ms: int) -> None:
         """Replace the state with a snapshot's, skipping expired producers."""
         self.clear()
         for state in states:
+            state.active_ms = max(state.last_timestamp_ms, self.append_time_ms)
             if self._is_expired(state, now_ms):
                 continue
             self._producers[state.producer_id] = state
-            self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, state.last_timestamp_ms)
+            self._oldest_active_ms = min(self._oldest_active_ms, state.active_ms)
             if state.current_txn_first_offset is not None:
                 self._open_txns[state.producer_id] = state.current_txn_first_offset
         self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
 
     def _is_expired(self, state: ProducerState, now_ms: int) -> bool:
-        return state.current_txn_first_offset is None and now_ms - state.last_timestamp_ms >= self.expiration_ms
+        return state.current_txn_first_offset is None and now_ms - state.active_ms >= self.expiration_ms
 
     def _note_activity(self, batch: BatchMetadata) -> ProducerState:
         """Return the state of a batch's producer, created if necessary, with the batch's epoch and timestamp."""
@@ -373,7 +385,8 @@ class ProducerStates:
             state = self._producers[batch.producer_id] = ProducerState(batch.producer_id)
         state.enter_epoch(batch.producer_epoch)
         state.last_timestamp_ms = batch.max_timestamp_ms
-        self._oldest_timestamp_ms = min(self._oldest_timestamp_ms, batch.max_timestamp_ms)
+        state.active_ms = max(batch.max_timestamp_ms, self.append_time_ms)
+        self._oldest_active_ms = min(self._oldest_active_ms, state.active_ms)
         return state
 
 

@@ -57,7 +57,7 @@ def _aborted_in(
     segments: SegmentList, segment: Segment, offset: int, found: SegmentSlice
 ) -> Sequence[AbortedTransaction]:
     """Return the aborted transactions that may overlap a read."""
-    if not segments.has_aborted:
+    if not segments.has_aborted_from(offset):
         return ()
     bound = segment.upper_bound_offset(found.position + found.size_bytes)
     return segments.aborted_transactions(offset, segment.next_offset if bound is None else bound)

@@ -3,10 +3,10 @@
 Writers maintain these invariants, and recovery restores them:
 
 * Segments are named after their base offset and do not overlap. The last one is active.
-* After a clean shutdown every `.log` consists of complete batches and is not validated. If the active segment has a
-  torn tail anyway, as in an incomplete copy, the next append truncates it.
-* Otherwise batches are validated from the recovery point's segment on. The first invalid batch and everything after it,
-  including later segments, is removed: it was never acknowledged as durable.
+* After a clean shutdown only the end of the last segment is read. Otherwise batches are validated from the recovery
+  point's segment on.
+* Invalid bytes are a torn tail, which is truncated, only if the crash explains them (`_Loader._check_is_torn`).
+  Anything else raises `CorruptLog` and leaves the segments as they are. docs/design/storage.md has the reasons.
 * Indexes are derived data, rebuilt if missing, truncated, corrupt or from another segment. The loss of a transaction
   index alone cannot be detected.
 * Producer snapshot N holds the state at offset N. The latest valid one is loaded and later batches are replayed.
@@ -26,8 +26,10 @@ from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, KafkaStorageError
-from ottla.model import TopicPartition
+from ottla.health import Problem
+from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
+from ottla.records.builder import empty_batch
 from ottla.records.control import marker_of
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
@@ -35,11 +37,13 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CORRUPT_MARKER, CorruptLog, clear_marker, mark_corrupt, save_removed
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_append import apply_batch
 from ottla.storage.log.producer_state import BatchMetadata, CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, Shape
 from ottla.storage.log.segment import (
     CURRENT_MAGIC,
     LOG_SUFFIX,
@@ -58,7 +62,6 @@ from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 _INDEX_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX)
 _NEVER_MS: Final = 2**63 - 1
-_NEVER: Final = 2**63 - 1
 
 _log = logging.getLogger(__name__)
 
@@ -71,16 +74,14 @@ class LoadPoint(NamedTuple):
     log_start_offset: int
     is_synced: bool = False
     """True if the files were synced after the crash, so that recovery need not sync what it leaves unchanged."""
+    acknowledged_offset: int = 0
+    """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
+    may_have_holes: bool = True
+    """False if every completed write has survived, as after a kill without a reboot."""
 
-
-class OffsetBounds(NamedTuple):
-    """Offsets below `trusted` are not checked. Later ones must increase and stay below the `following` segment."""
-
-    trusted: int
-    following: int
-
-
-_ANY_OFFSETS: Final = OffsetBounds(_NEVER, _NEVER)
+    @property
+    def durable_offset(self) -> int:
+        return max(self.recovery_point, self.acknowledged_offset)
 
 
 def load_log(
@@ -92,17 +93,17 @@ def load_log(
     producer_expiration_ms: int,
     open_files: OpenFiles | None = None,
 ) -> PartitionLog:
-    """Open a partition's directory, which may be empty. Raises `KafkaStorageError`.
+    """Open a partition's directory, which may be empty. Raises `CorruptLog` or another `KafkaStorageError`.
 
     A recovery thread must pass its own `open_files`; call `PartitionLog.share_files` afterwards.
     """
+    loader = _Loader(context, open_files or context.open_files, partition, directory, config, producer_expiration_ms)
     try:
-        loader = _Loader(
-            context, open_files or context.open_files, partition, directory, config, producer_expiration_ms
-        )
         return loader.load(point)
     except (OSError, KafkaError) as error:
-        raise KafkaStorageError(f"{partition} in {directory} cannot be opened: {error}") from error
+        loader.close_files()
+        error_type = KafkaStorageError if isinstance(error, OSError) else CorruptLog
+        raise error_type(f"{partition} in {directory} cannot be opened: {error}") from error
 
 
 def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: int) -> int:
@@ -162,11 +163,18 @@ class _Loader:
         self._config = config
         self._epochs = LeaderEpochs(context.filesystem, f"{directory}/{LEADER_EPOCHS}")
         self._producers = ProducerStates(producer_expiration_ms)
+        self._producers.begin_recovery(context.clock.wall_ms())
         self._names: set[str] = set()
         self._segments: list[Segment] = []
 
     def load(self, point: LoadPoint) -> PartitionLog:
         self._find_segments()
+        if CORRUPT_MARKER in self._names:
+            point = LoadPoint(
+                False, 0, point.log_start_offset, acknowledged_offset=point.durable_offset, may_have_holes=False
+            )
+        elif point.is_clean or MARK in self._names:
+            point = point._replace(may_have_holes=not point.is_clean)
         self._load_epochs()
         first_checked = len(self._segments)
         if not point.is_clean:
@@ -179,17 +187,16 @@ class _Loader:
             if self._segments.index(segment) < first_checked:
                 self._rebuild_txn_index(segment)
         self._check_from(first_checked, point)
+        if self._segments and self._segments[-1].has_torn_end:
+            self._note_torn_end(point)
         is_reset = not self._segments or self._segments[-1].next_offset < point.log_start_offset
         if is_reset:
             self._start_at(point.log_start_offset)
-        log_end_offset = _end_above_index(self._segments[-1])
-        if log_end_offset < point.recovery_point:
-            _log.error(
-                "%s ends at offset %d, below its recovery point %d: the records in between were lost",
-                self._partition,
-                log_end_offset,
-                point.recovery_point,
-            )
+        if _end_above_index(self._segments[-1]) < point.durable_offset:
+            self._skip_lost_end(point.durable_offset)
+        if CORRUPT_MARKER in self._names:
+            clear_marker(self._context.filesystem, self._directory)
+        log_end_offset = self._segments[-1].next_offset
         log_start_offset = max(point.log_start_offset, self._segments[0].base_offset)
         self._epochs.truncate_from_end(log_end_offset)
         self._remove_stray_snapshots(log_end_offset)
@@ -205,9 +212,13 @@ class _Loader:
             producers=self._producers,
         )
         log.truncated_bytes = self._truncated_bytes
-        if is_reset:
+        if is_reset or not log.size_bytes:  # an earlier attempt may have created the segment
             log.pending_flush.add_created((), self._parent_directories())
         return log
+
+    def close_files(self) -> None:
+        for segment in self._segments:
+            segment.retire()
 
     def _find_segments(self) -> None:
         """Finish interrupted swaps, then list the segments and load their transaction indexes."""
@@ -243,7 +254,7 @@ class _Loader:
             names = {f"{format_offset(segment.base_offset)}{suffix}" for suffix in _INDEX_SUFFIXES}
             if not names <= self._names:
                 if not len(segment.txn_index):  # it may have been deleted with the other indexes
-                    self._corrupt_txn_indexes.append(segment)
+                    self._rebuild_txn_index(segment)
                 segment.load_indexes()
                 self._sync_indexes(segment)
 
@@ -274,6 +285,8 @@ class _Loader:
         slot = self._segments.index(segment)
         self._load_producers(producers, slot)
         self._replay(producers, segment, segment.base_offset, segment)
+        if segment.txn_index.sync():
+            self._context.filesystem.sync_directory(self._directory)
 
     def _find_end(self, segment: Segment) -> None:
         """Find the active segment's end by scanning from its last index entry.
@@ -288,23 +301,24 @@ class _Loader:
                 segment.next_offset = max(segment.next_offset, span.last_offset + 1)
                 end = span.position + span.size_bytes
             if end < segment.size_bytes:
-                self._note_torn_end(segment, end)
+                segment.size_bytes = end
+                segment.has_torn_end = segment.is_full = True
             first = next(segment.batches_from(0), None)
         except KafkaStorageError as error:
-            raise KafkaStorageError(f"{segment.path}{LOG_SUFFIX}: {error}") from error
+            raise self._corrupt(f"{segment.file.path}: {error}") from error
         if first is not None:
             segment.rolling_timestamp_ms = first.max_timestamp_ms
 
-    def _note_torn_end(self, segment: Segment, end: int) -> None:
+    def _note_torn_end(self, point: LoadPoint) -> None:
+        """Handle an incomplete last batch after a clean shutdown. The next append truncates it."""
+        active = self._segments[-1]
+        invalid = self._check_is_torn(active, [], point)
         _log.error(
-            "%s%s, byte %d: incomplete batch despite a clean shutdown; the next append truncates %d bytes",
-            segment.path,
-            LOG_SUFFIX,
-            end,
-            segment.size_bytes - end,
+            "%s, byte %d: incomplete batch despite a clean shutdown; truncating %d bytes",
+            active.file.path,
+            invalid.position,
+            invalid.end - invalid.position,
         )
-        segment.size_bytes = end
-        segment.has_torn_end = segment.is_full = True
 
     def _load_epochs(self) -> None:
         try:
@@ -329,6 +343,10 @@ class _Loader:
                 if batch.partition_leader_epoch > self._epochs.latest_epoch:
                     self._epochs.replay(batch.partition_leader_epoch, batch.base_offset)
 
+    @property
+    def _first_offset(self) -> int:
+        return self._segments[0].base_offset if self._segments else 0
+
     def _first_from(self, recovery_point: int) -> int:
         """Return the index of the segment that contains the recovery point."""
         slot = 0
@@ -339,7 +357,7 @@ class _Loader:
     def _load_producers(self, producers: ProducerStates, slot: int) -> None:
         """Restore producer state up to the segment at `slot`, from a snapshot and the batches after it."""
         segments = self._segments[:slot]
-        end = segments[-1].next_offset if segments else 0
+        end = segments[-1].next_offset if segments else self._first_offset
         from_offset = self._load_snapshot(producers, end)
         for segment in segments:
             if segment.next_offset > from_offset:
@@ -350,7 +368,7 @@ class _Loader:
         offsets = file_offsets(self._names, SNAPSHOT_SUFFIX)
         for offset in reversed(offsets):
             path = f"{self._directory}/{format_offset(offset)}{SNAPSHOT_SUFFIX}"
-            if offset > end:
+            if not self._first_offset <= offset <= end:  # an earlier one would miss the markers of deleted segments
                 continue
             try:
                 states = decode_snapshot(self._context.filesystem.read(path))
@@ -386,38 +404,99 @@ class _Loader:
     def _replay(self, producers: ProducerStates, segment: Segment, from_offset: int, indexed: Segment | None) -> None:
         """Replay a valid segment into producer state. `indexed` receives the aborted transactions."""
         file = segment.file.get()
-        for span in segment.batches_from(segment.position_of(from_offset)):
+        for span in segment.batches_from(segment.position_of(from_offset) if from_offset > segment.base_offset else 0):
             if span.magic >= CURRENT_MAGIC:
                 _apply_batch(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
 
     def _check_from(self, slot: int, point: LoadPoint) -> None:
-        """Validate the segments from `slot` on and truncate the log at the first invalid batch."""
+        """Validate the segments from `slot` on and truncate a torn tail. Raises `CorruptLog`."""
         checked = self._segments[slot:]
         known_epochs = self._epochs.entries
         recovery_point = point.recovery_point
         # The active segment's indexes may stay in memory, as in normal operation. Those of other segments may not.
         is_synced = point.is_synced and len(checked) == 1 and MARK not in self._names
         for index, segment in enumerate(checked):
-            following = checked[index + 1].base_offset if index + 1 < len(checked) else _NEVER
-            trusted = OffsetBounds(recovery_point, following)
-            removed = recover_segment(segment, self._producers, self._epochs, trusted, stores_indexes=not is_synced)
-            if removed:
-                dropped = self._segments[slot + index + 1 :]
-                self._truncated_bytes = removed + sum(later.size_bytes for later in dropped)
-                _log.warning(
-                    "%s: truncated %d bytes; the log end offset is now %d",
-                    self._partition,
-                    self._truncated_bytes,
-                    segment.next_offset,
-                )
-                self._remove(dropped)
-                del self._segments[slot + index + 1 :]
+            later = checked[index + 1 :]
+            size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
+            replay_segment(segment, self._producers, self._epochs, following)
+            if segment.size_bytes < size_bytes:
+                self._truncate(segment, [] if segment.next_offset == following else later, point)
+            if not is_synced or self._truncated_bytes:
+                segment.store_indexes()
+            if segment is self._segments[-1]:
                 break
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._epochs.store()
+
+    def _truncate(self, segment: Segment, later: list[Segment], point: LoadPoint) -> None:
+        """Remove the invalid rest of a segment and the `later` ones. Raises `CorruptLog` unless that is a torn tail."""
+        is_padding = not later and segment is not self._segments[-1]  # no offset is missing
+        if not is_padding:
+            self._check_is_torn(segment, later, point)
+        removed = segment.file.get().size() - segment.size_bytes + sum(one.size_bytes for one in later)
+        if later:  # first, or another crash would leave them after an undetectable gap
+            self._remove(later)
+            del self._segments[-len(later) :]
+            self._context.filesystem.sync_directory(self._directory)
+        segment.trim()
+        self._truncated_bytes += removed
+        _log.warning("%s: truncated %d bytes at offset %d", self._partition, removed, segment.next_offset)
+
+    def _check_is_torn(self, segment: Segment, later: list[Segment], point: LoadPoint) -> Invalid:
+        """Raise `CorruptLog` unless the log may be truncated after the valid part of `segment`.
+
+        Saves the bytes first if they could be anyone's only copy.
+        """
+        scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
+        invalid = scanner.invalid_at(segment.size_bytes, segment.next_offset)
+        is_followed = invalid.end < scanner.size_bytes or any(one.size_bytes for one in later)
+        was_durable = segment.next_offset < point.durable_offset
+        if was_durable:
+            is_torn = invalid.shape is Shape.INCOMPLETE and not later and self._can_skip_offsets
+        else:
+            is_torn = point.may_have_holes or not (is_followed or later or invalid.is_complete_batch)
+        if not is_torn:
+            raise self._corrupt(
+                f"{segment.file.path}, byte {invalid.position}: {invalid.shape.value} "
+                f"(corruption at offset {invalid.first_offset})"
+            )
+        if is_followed or was_durable:
+            self._save(segment, invalid.position)
+            for one in later:
+                self._save(one, 0)
+        return invalid
+
+    def _save(self, segment: Segment, position: int) -> None:
+        file = segment.file.get()
+        if position < file.size():
+            path = save_removed(self._context.filesystem, segment.file.path, file, position, file.size())
+            _log.warning("%s: saved the truncated bytes as %s", self._partition, path)
+
+    @property
+    def _can_skip_offsets(self) -> bool:
+        """False if missing records could be a transaction marker, or state that a coordinator needs."""
+        has_open_transaction = any(state.current_txn_first_offset is not None for state in self._producers)
+        return not has_open_transaction and not self._partition.topic.startswith("__")
+
+    def _skip_lost_end(self, end_offset: int) -> None:
+        """Extend a log whose end is missing, as in an incomplete copy, so that no offset is reused."""
+        active = self._segments[-1]
+        problem = f"{self._partition} ends at offset {active.next_offset}, below its recovery point {end_offset}"
+        if not self._can_skip_offsets or not active.can_hold(end_offset - 1):
+            raise self._corrupt(problem)
+        filler = empty_batch(active.next_offset, end_offset - 1, self._epochs.latest_epoch)
+        active.trim()
+        active.file.get().append(filler)
+        active.note_batch(len(filler), end_offset - 1, NO_TIMESTAMP_MS, beyond_limit=True)
+        self._sync([active], is_on_disk=False)
+        message = f"{problem}: the records in between are lost, and their offsets are skipped"
+        self._context.health.report(Problem("data-loss", self._partition, message), _log)
+
+    def _corrupt(self, problem: str) -> CorruptLog:
+        return mark_corrupt(self._context.filesystem, self._directory, problem)
 
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
         """Sync the recovered segments: a killed process may have left them only in the page cache.
@@ -426,12 +505,13 @@ class _Loader:
         """
         if is_on_disk and not any(len(segment.txn_index) for segment in checked):
             return
-        try:
-            for segment in checked:
-                segment.file.get().sync()
-        except OSError:
-            mark_failed_flush(self._context.filesystem, self._directory, checked[0].base_offset)
-            raise
+        for segment in checked:
+            file = segment.file.get()
+            try:
+                file.sync()
+            except OSError:
+                mark_failed_flush(self._context.filesystem, self._directory, checked[0].base_offset)
+                raise
         for segment in checked:
             segment.txn_index.sync()
             self._sync_indexes(segment)
@@ -470,16 +550,26 @@ def _end_above_index(segment: Segment) -> int:
 
 
 def recover_segment(
-    segment: Segment,
-    producers: ProducerStates,
-    epochs: LeaderEpochs,
-    bounds: OffsetBounds = _ANY_OFFSETS,
-    *,
-    stores_indexes: bool = True,
+    segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, *, stores_indexes: bool = True
 ) -> int:
-    """Validate and reindex a segment, truncating it at the first invalid batch.
+    """Replay a segment that has another copy, truncating it at the first invalid batch as Kafka does.
 
-    Also rebuilds producer state and leader epochs. Returns the number of bytes truncated.
+    Returns the number of bytes truncated.
+    """
+    size_bytes = segment.size_bytes
+    replay_segment(segment, producers, epochs, None)
+    removed = size_bytes - segment.size_bytes
+    if stores_indexes or removed:
+        segment.store_indexes()
+    if removed:
+        segment.trim()
+    return removed
+
+
+def replay_segment(segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, following: int | None) -> None:
+    """Rebuild indexes, producer state and leader epochs in memory. `segment` ends before the first invalid batch.
+
+    With the `following` segment's base offset, batches that are out of order are invalid too.
     """
     size_bytes = segment.size_bytes
     file = segment.file.get()
@@ -487,7 +577,8 @@ def recover_segment(
     segment.txn_index.clear()
     try:
         for span in walk_batches(file, 0, size_bytes):
-            _check_order(segment, span, bounds)
+            if following is not None:
+                _check_frame(segment, span, following)
             batch = _check_batch(segment, span, file.pread(span.size_bytes, span.position))
             if batch is not None:
                 if batch.partition_leader_epoch > epochs.latest_epoch:
@@ -499,24 +590,21 @@ def recover_segment(
     with suppress(ValueError):  # decreasing offsets, on which Kafka's startup fails here
         segment.end_time_index()
     segment.forget_tail()
-    removed = size_bytes - segment.size_bytes
-    if stores_indexes or removed:
-        segment.store_indexes()
-    if removed:
-        file.truncate(segment.size_bytes)
-    return removed
 
 
-def _check_order(segment: Segment, span: BatchSpan, bounds: OffsetBounds) -> None:
-    """Raise `InvalidRecord` for an out-of-order batch past the recovery point. Consumers would loop on it."""
-    if segment.next_offset < bounds.trusted:
+def _check_frame(segment: Segment, span: BatchSpan, following: int) -> None:
+    """Raise `InvalidRecord` for a corrupt base offset or magic, which the checksum misses."""
+    if span.magic > CURRENT_MAGIC:
+        raise InvalidRecord(f"the batch at position {span.position} has unknown magic {span.magic}")
+    if span.last_offset >= following:
+        raise InvalidRecord(f"the batch at position {span.position} overlaps segment {following}")
+    if span.base_offset == segment.next_offset:
         return
-    if span.base_offset < segment.next_offset:
+    scanner = SegmentScanner(segment.file.get(), segment.base_offset, following)
+    if scanner.intact_at(span.position, segment.next_offset) is None:
         raise InvalidRecord(
             f"the batch at position {span.position} has base offset {span.base_offset} (expected {segment.next_offset})"
         )
-    if span.last_offset >= bounds.following:
-        raise InvalidRecord(f"the batch at position {span.position} overlaps segment {bounds.following}")
 
 
 def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch | None:

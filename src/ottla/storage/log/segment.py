@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, final
 
 from librt.strings import read_i32_be, read_i64_be
@@ -282,6 +283,7 @@ class Segment:
         """Release unused preallocated space and truncate a torn tail."""
         self.file.get().truncate(self.size_bytes)
         self.has_torn_end = False
+        self._note_fullness()
 
     def become_inactive(self) -> None:
         """Finish and write the indexes, as no append will follow."""
@@ -291,6 +293,7 @@ class Segment:
         self.forget_tail()
 
     def store_indexes(self) -> None:
+        self.txn_index.store()
         if self._has_indexes:
             self.offset_index.store()
             self.time_index.store()
@@ -387,27 +390,38 @@ class Segment:
             raise CorruptIndex(f"{self.time_index.path} belongs to another log")
 
     def _rebuild_indexes(self) -> None:
-        """Rebuild the indexes from the batch headers."""
+        """Rebuild the indexes from the batch headers. After an error, the next use tries again."""
         size_bytes, next_offset = self.size_bytes, self.next_offset
         self.reset()
-        for span in walk_batches(self.file.get(), 0, size_bytes):
-            if span.last_offset < self.next_offset:  # corruption that the CRC misses; index offsets must increase
-                self.size_bytes += span.size_bytes
-                continue
-            self.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
+        try:
+            for span in walk_batches(self.file.get(), 0, size_bytes):
+                if span.last_offset < self.next_offset:  # corruption that the CRC misses; index offsets must increase
+                    self.size_bytes += span.size_bytes
+                    continue
+                self.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
+        except (OSError, KafkaStorageError):
+            self._has_indexes, self.max_timestamp_ms = False, NO_TIMESTAMP_MS
+            raise
+        finally:
+            self.size_bytes, self.next_offset = size_bytes, next_offset
+            self.forget_tail()
         self.end_time_index()
-        self.store_indexes()
-        self.size_bytes, self.next_offset = size_bytes, next_offset
-        self.forget_tail()
+        with suppress(OSError):  # reads must work on a full disk
+            self.offset_index.store()
+            self.time_index.store()
 
     def load_timestamps(self) -> None:
-        """Make `max_timestamp_ms` valid, loading the indexes if necessary."""
-        if self.max_timestamp_ms == NO_TIMESTAMP_MS:
+        """Make `max_timestamp_ms` valid, without keeping the indexes in memory for it."""
+        if self.max_timestamp_ms == NO_TIMESTAMP_MS and not self._has_indexes:
             self.load_indexes()
+            self.unload_indexes()
 
     def unload_indexes(self) -> None:
-        """Write the indexes of an inactive segment and free their memory."""
-        self.store_indexes()
+        """Free the memory of an inactive segment's indexes, unless they cannot be written."""
+        try:
+            self.store_indexes()
+        except OSError:
+            return
         self._has_indexes = False
         self.offset_index.unload()
         self.time_index.unload()

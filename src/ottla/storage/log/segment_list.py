@@ -47,19 +47,22 @@ class SegmentList:
 
     def keep_warm(self, segment: Segment) -> None:
         """Register a segment whose indexes are about to be loaded, evicting the oldest loaded ones."""
-        active = self.active
-        if segment.has_indexes or segment is active:
-            return
+        if not segment.has_indexes and segment is not self.active:
+            self.add_warm(segment)
+
+    def add_warm(self, segment: Segment) -> None:
+        """Count an inactive segment among those whose indexes are in memory."""
         if len(self._warm) >= _WARM_SEGMENTS:
             coldest = self._warm.pop(0)
-            if coldest is not active:
+            if coldest is not self.active:
                 coldest.unload_indexes()
         self._warm.append(segment)
 
-    @property
-    def has_aborted(self) -> bool:
-        """True if any segment has an aborted transaction."""
-        return any(len(segment.txn_index) for segment in self.all)
+    def has_aborted_from(self, offset: int) -> bool:
+        """True if the segment that contains `offset`, or a later one, has an aborted transaction."""
+        if offset >= self._bases[-1]:
+            return len(self.active.txn_index) > 0
+        return any(len(self.all[slot].txn_index) for slot in range(self._slot(offset), len(self.all)))
 
     def aborted_transactions(self, first_offset: int, up_to_offset: int) -> Sequence[AbortedTransaction]:
         """Return the aborted transactions that overlap [first_offset, up_to_offset), in marker order."""
@@ -90,7 +93,7 @@ class SegmentList:
             self._retire(segment)
 
     def _retire(self, segment: Segment) -> Segment:
-        if segment in self._warm:
+        while segment in self._warm:
             self._warm.remove(segment)
         segment.retire()
         return segment

@@ -12,8 +12,10 @@ At startup, `finish_swaps` completes committed swaps and rolls back the others.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.errors import KafkaError, KafkaStorageError
@@ -41,7 +43,7 @@ _UNFINISHED_SUFFIXES: Final = (DELETED_SUFFIX, CLEANED_SUFFIX, ".tmp")
 
 
 def commit_swap(filesystem: FileSystem, directory: str, base_offset: int) -> None:
-    """Step 2: `.cleaned` to `.swap`. The files must be synced. Raises `OSError`."""
+    """Step 2: `.cleaned` to `.swap`. The files must be synced. Can be repeated. Raises `OSError`."""
     path = f"{directory}/{format_offset(base_offset)}"
     for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
         with suppress(FileNotFoundError):
@@ -56,34 +58,40 @@ def abort_swap(filesystem: FileSystem, directory: str, bases: Sequence[int]) -> 
             filesystem.remove(f"{directory}/{format_offset(base_offset)}{suffix}{CLEANED_SUFFIX}")
 
 
-def mark_originals_deleted(filesystem: FileSystem, directory: str, bases: Sequence[int], base_offset: int) -> list[str]:
-    """Step 3. Returns the `.deleted` paths. Raises `OSError`.
+class SwapCompletion:
+    """Steps 3 and 4. The originals and their replacement share names, so no finished rename may be repeated."""
 
-    Producer snapshots are deleted with their segments, except the one at the new segment's base offset.
-    """
-    renamed: list[str] = []
-    for original in bases:
-        suffixes = (*INDEX_SUFFIXES, LOG_SUFFIX, *((SNAPSHOT_SUFFIX,) if original != base_offset else ()))
-        for suffix in suffixes:
-            path = f"{directory}/{format_offset(original)}{suffix}"
-            with suppress(FileNotFoundError):
-                filesystem.rename(path, path + DELETED_SUFFIX)
-                renamed.append(path + DELETED_SUFFIX)
-        filesystem.sync_directory(directory)
-    return renamed
+    def __init__(self, filesystem: FileSystem, directory: str, originals: Sequence[int], base_offset: int) -> None:
+        self.deleted: list[str] = []
+        """The `.deleted` paths so far."""
+        self._filesystem = filesystem
+        self._steps: deque[Callable[[], None]] = deque()
+        sync = partial(filesystem.sync_directory, directory)
+        for original in originals:
+            # The producer snapshot at the new segment's base offset stays valid.
+            suffixes = (*INDEX_SUFFIXES, LOG_SUFFIX, *((SNAPSHOT_SUFFIX,) if original != base_offset else ()))
+            stem = f"{directory}/{format_offset(original)}"
+            self._steps.extend([*(partial(self._mark_deleted, stem + suffix) for suffix in suffixes), sync])
+        stem = f"{directory}/{format_offset(base_offset)}"
+        self._steps.extend([*(partial(self._install_index, stem + suffix) for suffix in INDEX_SUFFIXES), sync])
+        self._steps.extend([partial(filesystem.rename, stem + LOG_SUFFIX + SWAP_SUFFIX, stem + LOG_SUFFIX), sync])
 
+    def run(self) -> None:
+        """Run the remaining steps. Raises `OSError`; another call then continues with the one that failed."""
+        while self._steps:
+            self._steps[0]()
+            self._steps.popleft()
 
-def complete_swap(filesystem: FileSystem, directory: str, base_offset: int) -> None:
-    """Step 4. Raises `OSError`."""
-    path = f"{directory}/{format_offset(base_offset)}"
-    for suffix in INDEX_SUFFIXES:
-        if filesystem.exists(path + suffix + SWAP_SUFFIX):
-            filesystem.rename(path + suffix + SWAP_SUFFIX, path + suffix)
-        else:  # an index under this name belongs to the original
-            filesystem.remove(path + suffix)
-    filesystem.sync_directory(directory)
-    filesystem.rename(path + LOG_SUFFIX + SWAP_SUFFIX, path + LOG_SUFFIX)
-    filesystem.sync_directory(directory)
+    def _mark_deleted(self, path: str) -> None:
+        with suppress(FileNotFoundError):
+            self._filesystem.rename(path, path + DELETED_SUFFIX)
+            self.deleted.append(path + DELETED_SUFFIX)
+
+    def _install_index(self, path: str) -> None:
+        try:
+            self._filesystem.rename(path + SWAP_SUFFIX, path)
+        except FileNotFoundError:  # an index under this name belongs to the original
+            self._filesystem.remove(path)
 
 
 def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
@@ -100,14 +108,17 @@ def finish_swaps(filesystem: FileSystem, directory: str) -> set[str]:
     for base_offset, end in zip(swaps, ends, strict=True):
         replaced = [base for base in file_offsets(names, LOG_SUFFIX) if base_offset <= base < max(end, base_offset + 1)]
         _log.warning("%s: completing the interrupted swap of segment %d", directory, base_offset)
-        for path in mark_originals_deleted(filesystem, directory, replaced, base_offset):
+        # A crash can leave any subset of the indexes, and a missing transaction index alone would go unnoticed.
+        filesystem.remove(f"{directory}/{format_offset(base_offset)}{OFFSET_INDEX_SUFFIX}{SWAP_SUFFIX}")
+        completion = SwapCompletion(filesystem, directory, replaced, base_offset)
+        completion.run()
+        for path in completion.deleted:
             filesystem.remove(path)
-        complete_swap(filesystem, directory, base_offset)
     if swaps:
         names = set(filesystem.list(directory))
     for name in [name for name in names if name.endswith(SWAP_SUFFIX) and is_log_file(name)]:
         original = name.removesuffix(SWAP_SUFFIX)  # it could belong to either version of the segment
-        for path in (name, original):
+        for path in (name.partition(".")[0] + OFFSET_INDEX_SUFFIX, original, name):  # so that all are rebuilt
             filesystem.remove(f"{directory}/{path}")
             names.discard(path)
     return names
@@ -119,8 +130,9 @@ def _end_of_swap(filesystem: FileSystem, directory: str, base_offset: int) -> in
     Raises `KafkaStorageError` if it is corrupt. It was synced before the rename, so that means a disk fault.
     """
     path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}{SWAP_SUFFIX}"
+    size_bytes = filesystem.size(path)
     file = filesystem.open(path)
-    end, whole_bytes, size_bytes = base_offset, 0, file.size()
+    end, whole_bytes = base_offset, 0
     try:
         for span in walk_batches(file, 0, size_bytes):
             data = file.pread(span.size_bytes, span.position)

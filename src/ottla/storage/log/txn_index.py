@@ -8,6 +8,7 @@ scan can stop at the first whose last stable offset is past the range.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -16,6 +17,7 @@ from ottla.storage.log.index import CorruptIndex
 
 _ENTRY: Final = struct.Struct(">hqqqq")
 _VERSION: Final = 0
+_OUTDATED: Final = -1
 
 
 class AbortedTxn(NamedTuple):
@@ -44,6 +46,10 @@ def decode_aborted(data: bytes) -> list[AbortedTxn]:
     return [AbortedTxn(producer, first, last, stable) for _, producer, first, last, stable in _ENTRY.iter_unpack(data)]
 
 
+def _last_offset(aborted: AbortedTxn) -> int:
+    return aborted.last_offset
+
+
 def collect_aborted(entries: Iterable[AbortedTxn], fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
     """Select the transactions that overlap [fetch_offset, upper_bound_offset) from entries in marker order."""
     found: list[AbortedTxn] = []
@@ -56,9 +62,9 @@ def collect_aborted(entries: Iterable[AbortedTxn], fetch_offset: int, upper_boun
 
 
 class TransactionIndex:
-    """The aborted transactions of one segment, kept in memory and written on every change."""
+    """The aborted transactions of one segment. Reads use memory; the file changes only in `store`."""
 
-    __slots__ = ("_entries", "_filesystem", "_start_offset", "is_short", "path")
+    __slots__ = ("_entries", "_filesystem", "_start_offset", "_stored", "is_short", "path")
 
     def __init__(self, filesystem: FileSystem, path: str, start_offset: int) -> None:
         self.path = path
@@ -67,6 +73,8 @@ class TransactionIndex:
         self.is_short = False
         """True if the loaded file was truncated. An empty file counts, because none is created empty."""
         self._entries: list[AbortedTxn] = []
+        self._stored = 0
+        """How many of the entries the file has, or `_OUTDATED`."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -79,28 +87,30 @@ class TransactionIndex:
         if self._entries and aborted.last_offset <= self._entries[-1].last_offset:
             raise ValueError(f"{self.path}: last offset {aborted.last_offset} is not above the previous one")
         self._entries.append(aborted)
-        self._store()
 
     def collect(self, fetch_offset: int, upper_bound_offset: int) -> CollectedTxns:
         """Return the aborted transactions that overlap [fetch_offset, upper_bound_offset)."""
-        return collect_aborted(self._entries, fetch_offset, upper_bound_offset)
+        first = bisect_left(self._entries, min(fetch_offset, upper_bound_offset - 1), key=_last_offset)
+        entries = map(self._entries.__getitem__, range(first, len(self._entries)))  # lazy, also when compiled
+        return collect_aborted(entries, fetch_offset, upper_bound_offset)
 
     def truncate_to(self, offset: int) -> None:
         """Drop the transactions whose markers are at or above `offset`."""
         kept = [aborted for aborted in self._entries if aborted.last_offset < offset]
         if len(kept) != len(self._entries):
             self._entries = kept
-            self._store()
+            self._stored = _OUTDATED
 
     def sync(self) -> bool:
-        """Sync the file. Returns False if there are no entries."""
+        """Store and sync the file. Returns False if there are no entries."""
+        self.store()
         if self._entries:
             self._filesystem.sync_file(self.path)
         return bool(self._entries)
 
     def clear(self) -> None:
         self._entries.clear()
-        self._filesystem.remove(self.path)
+        self._stored = _OUTDATED
 
     def load(self) -> None:
         """Read the file if it exists. A partial last entry is ignored and sets `is_short`.
@@ -118,6 +128,7 @@ class TransactionIndex:
             if version > _VERSION or version < 0:
                 raise CorruptIndex(f"{self.path} has unsupported version {version} (expected {_VERSION})")
             self._entries.append(AbortedTxn(producer_id, first_offset, last_offset, last_stable_offset))
+        self._stored = len(self._entries)
         self.sanity_check()
 
     def sanity_check(self) -> None:
@@ -128,5 +139,20 @@ class TransactionIndex:
                     f"{self.path} has an invalid transaction from {aborted.first_offset} to {aborted.last_offset}"
                 )
 
-    def _store(self) -> None:
-        self._filesystem.write(self.path, encode_aborted(self._entries))
+    def store(self) -> None:
+        """Append the entries that the file lacks. Raises `OSError`, after which it can be called again."""
+        if self._stored == _OUTDATED:
+            self._filesystem.remove(self.path)
+            self._stored = 0
+        if self._stored == len(self._entries):
+            return
+        file = self._filesystem.open(self.path, create=True)
+        try:
+            size_bytes = file.size()
+            kept = min(self._stored, size_bytes // _ENTRY.size)
+            if size_bytes != kept * _ENTRY.size:  # an earlier write failed partway
+                file.truncate(kept * _ENTRY.size)
+            file.append(encode_aborted(self._entries[kept:]))
+        finally:
+            file.close()
+        self._stored = len(self._entries)

@@ -11,8 +11,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.log.context import LogContext
 from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
@@ -24,17 +26,22 @@ class Checkpoint(NamedTuple):
     directory: LogDirectory
     name: str
     offsets: dict[TopicPartition, int]
+    removals: int
+    """`LogDirectory.removals` when the offsets were collected."""
 
 
 class Checkpointer:
     """Keeps the checkpoint files of all directories up to date."""
 
-    __slots__ = ("_background", "_collect", "_is_requested", "_is_running", "_written")
+    __slots__ = ("_background", "_collect", "_context", "_is_requested", "_is_running", "_written")
 
-    def __init__(self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks) -> None:
+    def __init__(
+        self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks, context: LogContext
+    ) -> None:
         self._collect = collect
+        self._context = context
         self._background = background
-        self._written: dict[tuple[str, str], dict[TopicPartition, int]] = {}
+        self._written: dict[tuple[str, str], Checkpoint] = {}
         self._is_running = False
         self._is_requested = False
 
@@ -55,23 +62,32 @@ class Checkpointer:
         self._mark_written(changed)
 
     def _changed(self) -> list[Checkpoint]:
-        return [one for one in self._collect() if self._written.get((one.directory.path, one.name)) != one.offsets]
+        return [one for one in self._collect() if self._written.get((one.directory.path, one.name)) != one]
 
     def _mark_written(self, written: Sequence[Checkpoint]) -> None:
         for one in written:
-            self._written[one.directory.path, one.name] = one.offsets
+            self._written[one.directory.path, one.name] = one
 
     def _finish(self, changed: Sequence[Checkpoint], error: BaseException | None) -> None:
         self._is_running = False
         if error is None:
             self._mark_written(changed)
+            self._context.health.resolve("checkpoint", "offsets")
         else:
-            _log.error("checkpoints cannot be written: %s", error)
+            self._written.clear()
+            problem = Problem("checkpoint", "offsets", f"checkpoints cannot be written: {error}")
+            self._context.retries.report(problem, _log, self.write_soon)
         if self._is_requested:
             self._is_requested = False
             self.write_soon()
 
 
 def _write_all(checkpoints: Sequence[Checkpoint]) -> None:
+    errors: list[OSError] = []
     for one in checkpoints:
-        one.directory.write_checkpoint(one.name, one.offsets)
+        try:
+            one.directory.write_checkpoint(one.name, one.offsets, one.removals)
+        except OSError as error:  # one full disk must not hold back the others
+            errors.append(error)
+    if errors:
+        raise errors[0]

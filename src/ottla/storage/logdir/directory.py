@@ -4,6 +4,7 @@
 * `meta.properties` (version 1): the cluster, node and directory id. Without it the directory is unformatted.
 * `.kafka_cleanshutdown`: written last at a clean shutdown and removed before the first change. It contains
   `{"version":0,"brokerEpoch":N}` or is empty.
+* `.ottla-boot-id`: the boot of the machine since which no unsynced write can have been lost.
 * The offset checkpoints; see `checkpoint_files`.
 
 Partition directories are named `topic-partition`. The suffix `-delete` marks one for deletion and `-future` the target
@@ -16,7 +17,9 @@ import errno
 import json
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from threading import Lock as ThreadLock
 from typing import Final, NamedTuple
 
 from ottla.errors import InvalidTopicException
@@ -35,6 +38,7 @@ from ottla.storage.logdir.checkpoint_files import (
 META_PROPERTIES: Final = "meta.properties"
 LOCK_FILE: Final = ".lock"
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
+BOOT_ID: Final = ".ottla-boot-id"
 EXPORT_MARKER: Final = ".ottla-incomplete-export"
 CLUSTER_CACHE_MARKER: Final = "ottla-cluster-cache"
 DELETE_SUFFIX: Final = "-delete"
@@ -76,14 +80,18 @@ class LogDirectory:
     """One log directory. `was_clean` is True if the last shutdown was clean."""
 
     __slots__ = (
+        "_checkpoint_lock",
+        "_checkpointed",
         "_filesystem",
         "_is_stored",
         "_lock",
         "broker_epoch",
         "is_cordoned",
+        "may_have_holes",
         "meta",
         "partition_count",
         "path",
+        "removals",
         "was_clean",
     )
 
@@ -91,6 +99,13 @@ class LogDirectory:
         self.path = path
         self.meta: MetaProperties | None = None
         self.was_clean = False
+        self.may_have_holes = True
+        """False if the machine has not rebooted since all logs were last recovered."""
+        self.removals = 0
+        """Counts removed partitions, so that offsets collected before a removal are not written after it."""
+        self._checkpointed: dict[str, Mapping[TopicPartition, int]] = {}
+        """What each checkpoint file may contain."""
+        self._checkpoint_lock = ThreadLock()
         self.broker_epoch = NO_BROKER_EPOCH
         """The epoch that the last broker wrote into its clean-shutdown file, -1 when unknown."""
         self.partition_count = 0
@@ -190,7 +205,18 @@ class LogDirectory:
         self.was_clean = self._filesystem.exists(path)
         if self.was_clean:
             self.broker_epoch = parse_clean_shutdown(self._filesystem.read(path))
+        with suppress(FileNotFoundError):
+            self.may_have_holes = self._filesystem.read(self._file(BOOT_ID)) != self._boot_record()
         return self.was_clean
+
+    def record_boot(self) -> None:
+        """Record that no log has holes now. Needs no sync: the file matters only until a reboot. Raises `OSError`."""
+        if self.may_have_holes and self._filesystem.boot_id():
+            self._filesystem.write(self._file(BOOT_ID), self._boot_record())
+            self.may_have_holes = False
+
+    def _boot_record(self) -> bytes:
+        return f"version=1\nboot.id={self._filesystem.boot_id()}\n".encode()
 
     def remove_clean_shutdown(self) -> None:
         """Remove the clean-shutdown file, before the directory is modified."""
@@ -287,16 +313,38 @@ class LogDirectory:
         ]
 
     def read_recovery_points(self) -> dict[TopicPartition, int]:
-        return read_offsets(self._filesystem, self._file(RECOVERY_POINTS))
+        return self._read_checkpoint(RECOVERY_POINTS)
 
     def read_log_start_offsets(self) -> dict[TopicPartition, int]:
-        return read_offsets(self._filesystem, self._file(LOG_START_OFFSETS))
+        return self._read_checkpoint(LOG_START_OFFSETS)
 
     def read_clean_offsets(self) -> dict[TopicPartition, int]:
-        return read_offsets(self._filesystem, self._file(CLEANER_OFFSETS))
+        return self._read_checkpoint(CLEANER_OFFSETS)
 
-    def write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
+    def _read_checkpoint(self, name: str) -> dict[TopicPartition, int]:
+        offsets = self._checkpointed[name] = read_offsets(self._filesystem, self._file(name))
+        return offsets
+
+    def write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int], removals: int | None = None) -> None:
+        """Replace a checkpoint, unless `removals` has changed since the offsets were collected. Raises `OSError`."""
+        with self._checkpoint_lock:
+            if removals in (None, self.removals):
+                self._write_checkpoint(name, offsets)
+
+    def _write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
+        self._checkpointed[name] = {**self._checkpointed.get(name, {}), **offsets}  # a failure leaves either version
         write_offsets(self._filesystem, self._file(name), offsets)
+        self._checkpointed[name] = offsets
+
+    def drop_stale_offsets(self, partition: TopicPartition, has_log: Callable[[TopicPartition], bool]) -> None:
+        """Before a log is created, durably remove an earlier log of that name from the checkpoints. Raises `OSError`.
+
+        Checkpoints have no topic ids, so recovery would apply the old offsets to the new log.
+        """
+        with self._checkpoint_lock:
+            for name, offsets in list(self._checkpointed.items()):
+                if offsets.get(partition):
+                    self._write_checkpoint(name, {one: offset for one, offset in offsets.items() if has_log(one)})
 
     def _file(self, name: str) -> str:
         return f"{self.path}/{name}"

@@ -7,9 +7,11 @@ is needed early is created on demand, and the next startup creates those that a 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import Final
 
 from ottla.errors import UnknownTopicOrPartition
+from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry
@@ -61,5 +63,8 @@ class DirectoryCreator:
             self._registry.ensure_created(partition)
         except UnknownTopicOrPartition:  # it was deleted meanwhile
             pass
-        except OSError as error:  # retried when the log is opened
-            _log.error("%s cannot be created: %s", partition, error)
+        except OSError as error:
+            problem = Problem("creation", partition, f"{partition} cannot be created: {error}", is_outage=True)
+            self._context.retries.report(problem, _log, partial(self._create, partition))
+        else:
+            self._context.health.resolve("creation", partition)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
@@ -32,12 +33,14 @@ class PartitionLocation:
     """A partition's log directory and state. The offsets come from the checkpoints until the log is opened."""
 
     __slots__ = (
+        "acknowledged_offset",
         "config",
+        "corruption",
         "directory",
         "has_old_segments",
         "is_clean",
         "is_created",
-        "is_failure_logged",
+        "is_deleted",
         "is_foreign",
         "is_new",
         "is_obsolete",
@@ -53,25 +56,31 @@ class PartitionLocation:
         self.config = config
         self.is_clean = True
         self.is_new = False
+        self.is_deleted = False
+        """True once the partition's deletion was requested."""
         self.is_obsolete = False
-        """True if the directory belongs to a deleted topic and could not be removed."""
+        """True if the directory belongs to a deleted or unknown topic and could not be removed."""
         self.is_created = True
         """False while the directory is waiting to be created; see `creation`."""
         self.is_foreign = False
         """True for a log written by another server (Jafka) that has no topic yet."""
-        self.is_failure_logged = False
-        """True once a failure to open the log was logged."""
+        self.corruption: KafkaStorageError | None = None
+        """Why the log stays offline until it is repaired."""
         self.is_scanned = False
         self.has_old_segments = False
         """True if the log had more than one segment at startup. Valid once `is_scanned`."""
         self.recovery_point = 0
+        self.acknowledged_offset = 0
+        """See `LoadPoint.acknowledged_offset`."""
         self.log_start_offset = 0
 
     def check_usable(self, partition: TopicPartition) -> None:
-        """Raise `KafkaStorageError` rather than serve a deleted topic's records under a new topic of the same name."""
+        """Raise `KafkaStorageError` for a corrupt log, and for that of a deleted topic of the same name."""
+        if self.corruption is not None:
+            raise self.corruption.with_traceback(None)
         if self.is_obsolete:
             path = self.directory.partition_path(partition)
-            raise KafkaStorageError(f"{path} holds the log of a deleted topic; remove it and restart the broker")
+            raise KafkaStorageError(f"{path} holds the log of a deleted topic, which could not be removed yet")
 
     @property
     def has_kafka_format(self) -> bool:
@@ -105,9 +114,9 @@ def collect_checkpoints(
                 recovery_points[partition] = location.recovery_point
                 high_watermarks[partition] = location.recovery_point if log is None else log.high_watermark
         checkpoints += [
-            Checkpoint(directory, RECOVERY_POINTS, recovery_points),
-            Checkpoint(directory, LOG_START_OFFSETS, log_start_offsets),
-            Checkpoint(directory, HIGH_WATERMARKS, high_watermarks),
+            Checkpoint(directory, RECOVERY_POINTS, recovery_points, directory.removals),
+            Checkpoint(directory, LOG_START_OFFSETS, log_start_offsets, directory.removals),
+            Checkpoint(directory, HIGH_WATERMARKS, high_watermarks, directory.removals),
         ]
     return checkpoints
 
@@ -145,6 +154,8 @@ class PartitionScanner:
         self._config = config
         self._recovery_points = read_recovery_points(directory)
         self._log_start_offsets = directory.read_log_start_offsets()
+        with suppress(CorruptCheckpoint):  # read for `drop_stale_offsets`; the cleaner reports the error
+            directory.read_clean_offsets()
 
     def find_all(self) -> Iterator[tuple[TopicPartition, PartitionLocation]]:
         """Yield every partition that has a directory here. Raises `DirectoryError`."""

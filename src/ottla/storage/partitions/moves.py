@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -20,6 +21,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import FutureLogInfo
 from ottla.errors import KafkaError, KafkaStorageError
+from ottla.health import Problem
 from ottla.model import TopicId, TopicPartition
 from ottla.random_ids import random_uuid
 from ottla.storage.background_tasks import BackgroundTasks
@@ -33,6 +35,7 @@ from ottla.storage.log.recovery import LEADER_EPOCHS
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata
 from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LogDirectory
 from ottla.storage.partitions.future_log import CHUNK_BYTES, COMPLETE_MARKER, Chunk, FoundFuture, FutureLog
+from ottla.storage.retries import RETRY_SECONDS
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +43,8 @@ RATE: Final = "replica.alter.log.dirs.io.max.bytes.per.second"
 PAUSE_SECONDS: Final = 0.01
 """The polling interval while waiting for a flush, the journal or the cleaner."""
 PACE_SECONDS: Final = 0.1
+RESTART_SECONDS: Final = 60.0
+"""The delay before a failed copy starts over."""
 MIN_CHUNK_BYTES: Final = 16 * 1024
 
 
@@ -140,7 +145,8 @@ class LogMoves:
             try:
                 self._resume(future)
             except (KafkaError, OSError) as error:
-                _log.error("cannot resume the move of %s: %s", future.partition, error)
+                problem = Problem("move", future.partition, f"cannot resume the move of {future.partition}: {error}")
+                self._context.retries.report(problem, _log, partial(self._resume, future), RESTART_SECONDS)
 
     def configure(self, settings: BrokerConfig) -> None:
         """Apply a changed throttle."""
@@ -174,8 +180,9 @@ class LogMoves:
             if move.is_switched:
                 move.next_destination = destination
                 return
-            self._cancel_for_redirect(move)
+            self._cancel(move)
         if self._logs.directory_of(partition) is destination:
+            self._context.health.resolve("move", partition)
             return
         path = destination.future_path(partition, random_uuid())
         move = self._new_move(partition, destination)
@@ -183,10 +190,11 @@ class LogMoves:
             self._context.filesystem.make_directory(path)
             self._start(move, FutureLog(self._context.filesystem, path))
         except OSError as error:
+            self._deletions.add([path], 0)
             raise KafkaStorageError(f"{partition} cannot move to {destination.path}: {error}") from error
 
     def forget(self, partition: TopicPartition) -> None:
-        """Cancel the move of a partition that is being deleted. Raises `OSError`."""
+        """Cancel the move of a partition that is being deleted."""
         move = self._moves.get(partition)
         if move is not None:
             self._cancel(move)
@@ -216,6 +224,7 @@ class LogMoves:
         _log.info("moving %s from %s to %s", move.partition, move.source.path, move.destination.path)
         move.start(future, self._context.clock.monotonic())
         self._moves[move.partition] = move
+        self._context.health.resolve("move", move.partition)
         self._continue(move)
 
     def _continue(self, move: Move) -> None:
@@ -304,6 +313,9 @@ class LogMoves:
     def _on_committed(self, move: Move, error: BaseException | None) -> None:
         if move.is_over:
             return
+        if isinstance(error, OSError):
+            self._repeat(move, error, self._commit)
+            return
         if error is not None:  # the next startup chooses between the two
             self._end(move)
             move.log.fail_flush(error)
@@ -318,11 +330,12 @@ class LogMoves:
         path = move.destination.partition_path(move.partition)
         try:
             self._context.filesystem.rename(move.future.path, path)
-            self._context.filesystem.remove(f"{path}/{COMPLETE_MARKER}")
         except OSError as error:
-            self._end(move)
-            move.log.fail(KafkaStorageError(f"{move.partition} cannot be renamed in its new directory: {error}"))
+            self._repeat(move, error, self._complete)
             return
+        with suppress(OSError):  # recovery deletes it too
+            self._context.filesystem.remove(f"{path}/{COMPLETE_MARKER}")
+        self._context.health.resolve("move", move.partition)
         log = move.log
         log.rename_to(path)
         log.pending_flush.add_created((), [move.destination.path])
@@ -336,28 +349,42 @@ class LogMoves:
             self._context.clock.monotonic() - move.began,
         )
         if move.next_destination is not None:
-            self.begin(move.partition, move.next_destination)
+            try:
+                self.begin(move.partition, move.next_destination)
+            except KafkaStorageError as error:
+                self._start_over(move.partition, move.next_destination, error)
+
+    def _repeat(self, move: Move, error: BaseException, step: Callable[[Move], None]) -> None:
+        """After the switch a move cannot be abandoned, because only the future log has the latest records."""
+        message = f"cannot complete the move of {move.partition} to {move.destination.path}: {error}"
+        self._context.health.report(Problem("move", move.partition, message), _log)
+        self._after(RETRY_SECONDS, move, step)
 
     # ---- cancellation
 
     def _abort(self, move: Move, error: BaseException) -> None:
-        _log.error("cannot move %s to %s: %s", move.partition, move.destination.path, error)
-        try:
-            self._cancel(move)
-        except OSError as failure:
-            _log.error("cannot delete %s: %s", move.future.path, failure)
+        self._cancel(move)
+        self._start_over(move.partition, move.destination, error)
 
-    def _cancel_for_redirect(self, move: Move) -> None:
-        try:
-            self._cancel(move)
-        except OSError as error:
-            raise KafkaStorageError(f"{move.future.path} cannot be renamed for deletion: {error}") from error
+    def _start_over(self, partition: TopicPartition, destination: LogDirectory, error: BaseException) -> None:
+        problem = Problem("move", partition, f"cannot move {partition} to {destination.path}: {error}")
+        self._context.retries.report(
+            problem, _log, partial(self._begin_if_it_fits, partition, destination), RESTART_SECONDS
+        )
+
+    def _begin_if_it_fits(self, partition: TopicPartition, destination: LogDirectory) -> None:
+        """Another attempt must not fill the destination again, where other logs need the space."""
+        _, free_bytes = self._context.filesystem.volume_bytes(destination.path)
+        if 0 <= free_bytes < self._logs.log(partition).size_bytes:
+            raise KafkaStorageError(f"{destination.path} has too little space for {partition}")
+        self.begin(partition, destination)
 
     def _cancel(self, move: Move) -> None:
-        """End a move and schedule its future log for deletion. Raises `OSError`."""
+        """End a move and schedule its future log for deletion."""
         self._end(move)
-        self._context.filesystem.rename(move.future.path, move.discarded_copy)
-        self._deletions.add([move.discarded_copy], move.log.config.file_delete_delay_ms)
+        with suppress(OSError):
+            self._context.filesystem.rename(move.future.path, move.discarded_copy)
+        self._deletions.add([move.future.path, move.discarded_copy], move.log.config.file_delete_delay_ms)
 
     def _end(self, move: Move) -> None:
         move.is_over = True
@@ -366,18 +393,25 @@ class LogMoves:
 
 
 def _commit_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> None:
-    """Sync the copy, and rename the original. Raises `OSError`."""
+    """Sync the copy, and rename the original. Raises `KafkaStorageError` for a failed fsync, or else `OSError`."""
     for path in paths:
         try:
-            filesystem.sync_file(path)
+            file = filesystem.open(path)
         except FileNotFoundError:  # an index that is in memory, or a segment that retention has removed
             continue
+        try:
+            file.sync()
+        except OSError as error:
+            raise KafkaStorageError(str(error)) from error
+        finally:
+            file.close()
     for name in (PARTITION_METADATA, LEADER_EPOCHS):
         filesystem.sync_file(f"{move.future.path}/{name}")
     filesystem.sync_directory(move.future.path)
     filesystem.sync_directory(move.destination.path)
     filesystem.replace(f"{move.future.path}/{COMPLETE_MARKER}", b"")
     original = move.source.partition_path(move.partition)
-    filesystem.remove_tree(move.discarded_original)
-    move.rename_lock.run(partial(filesystem.rename, original, move.discarded_original))
+    if filesystem.exists(original):  # otherwise an earlier attempt has renamed it
+        filesystem.remove_tree(move.discarded_original)
+        move.rename_lock.run(partial(filesystem.rename, original, move.discarded_original))
     filesystem.sync_directory(move.source.path)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
+from ottla.health import Health, Problem
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
@@ -145,19 +146,18 @@ class PartitionRegistry:
         _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
         return True
 
-    def report_missing(self, expected: Iterable[TopicPartition]) -> None:
-        """Log the partitions in the metadata whose files are gone. As in Kafka, they restart empty."""
+    def report_missing(self, expected: Iterable[TopicPartition], health: Health) -> None:
+        """Report the partitions in the metadata whose files are gone. As in Kafka, they restart empty."""
         missing = [partition for partition in expected if not self._has_files(partition)]
         if not missing:
             return
         ends = {one: end for directory in self.directories for one, end in read_recovery_points(directory).items()}
         for partition in filter(ends.get, missing):
-            _log.error(
-                "the log of %s is missing and restarts empty; it had records up to offset %d. "
-                "To keep them, stop the broker and restore the partition directory",
-                partition,
-                ends[partition],
+            message = (
+                f"the log of {partition} is missing and restarts empty; it had records up to offset {ends[partition]}. "
+                "To keep them, stop the broker and restore the partition directory"
             )
+            health.report(Problem("data-loss", partition, message), _log)
         if others := [partition for partition in missing if not ends.get(partition)]:
             _log.warning(
                 "the logs of %d partitions are missing and start empty (%s): "
@@ -209,12 +209,18 @@ class PartitionRegistry:
                 location.topic_id,
             ):
                 raise FileExistsError(f"{path} belongs to another topic, whose name may differ only in case")
+            location.directory.drop_stale_offsets(partition, self._has_log)
             self.make_directory(path, location.topic_id)
             location.is_created = True
 
+    def _has_log(self, partition: TopicPartition) -> bool:
+        return partition in self._by_partition and self._by_partition[partition].is_created
+
     def forget(self, partition: TopicPartition) -> None:
         """Unregister a partition."""
-        self._by_partition.pop(partition).directory.partition_count -= 1
+        directory = self._by_partition.pop(partition).directory
+        directory.partition_count -= 1
+        directory.removals += 1
 
     def make_directory(self, path: str, topic_id: TopicId) -> None:
         """Create a directory with its `partition.metadata`. Raises `OSError`."""

@@ -15,7 +15,7 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, LogDirectory
-from ottla.storage.partitions.future_log import find_log_end, valid_prefix
+from ottla.storage.partitions.future_log import valid_prefix
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.tools.verify import Finding
 
@@ -46,19 +46,6 @@ def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | Non
         log_path = directory.partition_path(partition)
         yield from _missing_segments(filesystem, log_path, directory.was_clean, partition in contiguous)
         yield from _missing_end(filesystem, log_path, recovery_points.get(partition, 0))
-
-
-def lower_recovery_points(filesystem: FileSystem, path: str, truncated: Collection[str]) -> None:
-    """Checkpoint the new ends of the partition directories that a repair truncated. Raises `OSError`."""
-    directory = LogDirectory(filesystem, path)
-    recovery_points = read_recovery_points(directory)
-    lowered = {
-        partition: min(offset, max(find_log_end(filesystem, directory.partition_path(partition)), 0))
-        for partition, offset in recovery_points.items()
-        if directory.partition_path(partition) in truncated
-    }
-    if lowered:
-        directory.write_checkpoint(RECOVERY_POINTS, {**recovery_points, **lowered})
 
 
 def _required(

@@ -7,29 +7,27 @@ transactions missing from the transaction index.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Final, NamedTuple
 
-from ottla.errors import CorruptMessage, KafkaError
+from ottla.model import METADATA_TOPIC
 from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, marker_of
-from ottla.records.jafka_reading import count_records
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.fs.file_names import file_offsets, is_log_file
-from ottla.storage.fs.files import File, FileSystem
-from ottla.storage.jafka.segment import find_starts, segment_path, walk_file
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.jafka.scan import invalid_ranges
+from ottla.storage.jafka.segment import find_starts, segment_path
 from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
 from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
 from ottla.storage.log.recovery import LEADER_EPOCHS
+from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
 from ottla.storage.log.segment import (
-    CURRENT_MAGIC,
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SNAPSHOT_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    BatchSpan,
     format_offset,
-    walk_batches,
 )
 from ottla.storage.log.txn_index import TransactionIndex
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint, parse_leader_epochs
@@ -38,11 +36,12 @@ _ANY_SIZE: Final = 2**31 - 1
 
 
 class Finding(NamedTuple):
-    """A problem in a file. `loses_bytes` is how much a repair would truncate."""
+    """A problem in a file. `loses_bytes` is how much a repair removes, and `saved_as` where it has put them."""
 
     path: str
     problem: str
     loses_bytes: int = 0
+    saved_as: str | None = None
 
 
 class _Checked(NamedTuple):
@@ -52,21 +51,31 @@ class _Checked(NamedTuple):
     """Last offset of each batch to its position."""
     aborts: set[int]
     """Offsets of the markers that ended a transaction by aborting it."""
+    invalid: list[Invalid]
 
 
 def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
     """Yield the problems in a partition's directory, oldest segment first. Raises `OSError`."""
     names = set(filter(is_log_file, filesystem.list(directory)))
     bases = file_offsets(names, LOG_SUFFIX)
-    is_cut = False
-    for base_offset, following in zip(bases, [*bases[1:], _ANY_OFFSET], strict=False):
+    is_metadata, is_cut = directory.endswith(f"/{METADATA_TOPIC}-0"), False
+    for base_offset, following in zip(bases, [*bases[1:], NO_FOLLOWING], strict=False):
         stem = f"{directory}/{format_offset(base_offset)}"
-        findings: list[Finding] = []
-        checked = _check_log(filesystem, stem + LOG_SUFFIX, base_offset, following, findings)
-        if is_cut:  # a repair deletes all later segments
+        checked = _check_log(filesystem, stem + LOG_SUFFIX, base_offset, following)
+        findings = [
+            Finding(
+                stem + LOG_SUFFIX,
+                f"byte {one.position}: {one.shape.value} (offset {one.first_offset})",
+                one.end - one.position,
+            )
+            for one in checked.invalid
+        ]
+        if is_cut:  # a repair of the metadata log removes everything after the corruption
             problem = findings[0].problem if findings else "follows a corrupt segment"
             findings = [Finding(stem + LOG_SUFFIX, problem, filesystem.size(stem + LOG_SUFFIX))]
-        is_cut = is_cut or any(finding.loses_bytes for finding in findings)
+        elif is_metadata and findings:
+            is_cut, size_bytes = True, filesystem.size(stem + LOG_SUFFIX)
+            findings = [findings[0]._replace(loses_bytes=size_bytes - checked.invalid[0].position)]
         yield from findings
         yield from _check_indexes(filesystem, stem, base_offset, checked)
         yield from _check_txn_index(filesystem, stem + TXN_INDEX_SUFFIX, base_offset, checked)
@@ -78,41 +87,18 @@ def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding
     yield from _check_jafka_segments(filesystem, directory)
 
 
-_ANY_OFFSET: Final = 2**63 - 1
-
-
-def _check_log(
-    filesystem: FileSystem, path: str, base_offset: int, following: int, findings: list[Finding]
-) -> _Checked:
-    file = filesystem.open(path)
-    checked = _Checked({}, set())
+def _check_log(filesystem: FileSystem, path: str, base_offset: int, following: int) -> _Checked:
+    checked = _Checked({}, set(), [])
     open_txns: set[int] = set()
-    size_bytes, end, next_offset = file.size(), 0, base_offset
-    try:
-        for span in walk_batches(file, 0, size_bytes):
-            _check_batch(file, span, next_offset, following)
-            checked.positions[span.last_offset] = span.position
-            if span.magic >= CURRENT_MAGIC:
-                _note_txn(RecordBatch(file.pread(span.size_bytes, span.position)), open_txns, checked)
-            end, next_offset = span.position + span.size_bytes, span.last_offset + 1
-    except KafkaError as error:
-        findings.append(Finding(path, f"byte {end}: {error}", size_bytes - end))
-    else:
-        if end < size_bytes:
-            findings.append(Finding(path, f"byte {end}: incomplete batch", size_bytes - end))
-    finally:
-        file.close()
+    with closing(filesystem.open(path)) as file:
+        for piece in SegmentScanner(file, base_offset, following).pieces():
+            if isinstance(piece, Invalid):
+                checked.invalid.append(piece)
+                continue
+            checked.positions[piece.next_offset - 1] = piece.position
+            if isinstance(piece.batch, RecordBatch) and piece.batch.has_producer_id:
+                _note_txn(piece.batch, open_txns, checked)
     return checked
-
-
-def _check_batch(file: File, span: BatchSpan, next_offset: int, following: int) -> None:
-    """Raise `KafkaError` for a batch that is corrupt or out of order."""
-    data = file.pread(span.size_bytes, span.position)
-    batch = RecordBatch(data) if span.magic >= CURRENT_MAGIC else LegacyBatch(data)
-    if not batch.is_crc_valid():
-        raise CorruptMessage(f"the batch at offset {span.base_offset} fails its checksum")
-    if span.base_offset < next_offset or span.last_offset >= following:
-        raise CorruptMessage(f"the batch at offset {span.base_offset} is out of order")
 
 
 def _note_txn(batch: RecordBatch, open_txns: set[int], checked: _Checked) -> None:
@@ -178,7 +164,6 @@ def _check_epochs(filesystem: FileSystem, path: str) -> Iterator[Finding]:
 
 
 def _check_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
-    """Verify a Jafka log. A repair truncates only its last segment."""
     starts = find_starts(filesystem, directory)
     expected = starts[0] if starts else 0
     for start in starts:
@@ -187,19 +172,8 @@ def _check_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Fi
             yield Finding(path, f"begins at {start}, and the segment before it ends at {expected}")
         size_bytes = filesystem.size(path)
         expected = start + size_bytes
-        end, problem = _read_jafka_segment(filesystem, path, size_bytes)
-        if end < size_bytes:
-            yield Finding(path, f"byte {end}: {problem}", size_bytes - end if start == starts[-1] else 0)
-
-
-def _read_jafka_segment(filesystem: FileSystem, path: str, size_bytes: int) -> tuple[int, str]:
-    """Return the end of the last valid message and the problem found there."""
-    whole_bytes, file = 0, filesystem.open(path)
-    try:
-        for walked in walk_file(lambda: file, 0, size_bytes, count_records):
-            whole_bytes = walked.end
-    except KafkaError as error:
-        return whole_bytes, str(error)
-    finally:
-        file.close()
-    return whole_bytes, "incomplete message"
+        with closing(filesystem.open(path)) as file:
+            for invalid in invalid_ranges(file):
+                is_incomplete = invalid.end == size_bytes and not invalid.is_one_message
+                problem = "incomplete message" if is_incomplete else "corrupt message"
+                yield Finding(path, f"byte {invalid.position}: {problem}", invalid.end - invalid.position)

@@ -1,0 +1,121 @@
+"""Repairs the partitions of a log directory that no broker uses.
+
+Corrupt batches are replaced first. Normal recovery of the whole log then rebuilds the derived files. The partition is
+marked corrupt meanwhile, so that after an interrupted repair a broker validates it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from ottla.clock import SystemClock
+from ottla.config.log_config import LogConfig
+from ottla.engine import Sync
+from ottla.model import METADATA_TOPIC, TopicPartition
+from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.jafka.log import JafkaLogSettings
+from ottla.storage.jafka.topic_log import JafkaTopicLog
+from ottla.storage.kraft.recovery_point import FILE_NAME as METADATA_RECOVERY_POINT
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CORRUPT_MARKER, clear_marker
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, format_offset
+from ottla.storage.log.swap import finish_swaps
+from ottla.storage.logdir.directory import (
+    JAFKA_SUFFIX,
+)
+from ottla.storage.tools.gaps import find_gaps
+from ottla.storage.tools.repair_jafka import repair_jafka_segments
+from ottla.storage.tools.repair_segments import apply_edits, plan_edits
+from ottla.storage.tools.verify import Finding, verify_partition
+
+_NEVER_MS: Final = 2**61
+
+
+class InlineOffload:
+    """An `engine.Offload` for offline tools, which runs all work immediately."""
+
+    def submit(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+        work()
+        done(None)
+
+    def sync(self, syncs: Sequence[Sync]) -> None:
+        for file, done in syncs:
+            self.submit(file.sync, done)
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        callback()
+
+
+def repair_partition(
+    filesystem: FileSystem, path: str, durable_offset: int = 0, *, was_clean: bool = False, is_dry_run: bool = False
+) -> list[Finding]:
+    """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
+
+    Returns what was wrong and what is lost. The metadata log is truncated at its first corrupt batch, because later
+    records depend on it. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
+    """
+    partition = partition_of(path)
+    finish_swaps(filesystem, path)
+    found = list(verify_partition(filesystem, path))
+    if partition.topic == METADATA_TOPIC:
+        if found and not is_dry_run:
+            filesystem.remove(f"{path}/{METADATA_RECOVERY_POINT}")
+            clear_marker(filesystem, path)
+            _rebuild(filesystem, partition, path, found)
+        return found
+    gaps = find_gaps(filesystem, path, durable_offset, was_clean=was_clean)
+    edits = plan_edits(gaps)
+    others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
+    if is_dry_run or not (edits or others):
+        return [*(edit.finding() for edit in edits), *others]
+    filesystem.replace(f"{path}/{CORRUPT_MARKER}", b"")
+    if gaps:
+        _remove_snapshots(filesystem, path)
+    lost = [*apply_edits(filesystem, edits), *repair_jafka_segments(filesystem, path)]
+    _rebuild(filesystem, partition, path, found)
+    return lost + [finding for finding in others if not finding.loses_bytes]
+
+
+def partition_of(path: str) -> TopicPartition:
+    """Return the partition that a directory is named after."""
+    topic, _, number = path.rpartition("/")[2].rpartition("-")
+    return TopicPartition(topic, int(number))
+
+
+def _remove_snapshots(filesystem: FileSystem, path: str) -> None:
+    """Delete the producer snapshots that may depend on lost batches."""
+    names = filesystem.list(path)
+    first_offset = file_offsets(names, LOG_SUFFIX)[0]
+    for offset in file_offsets(names, SNAPSHOT_SUFFIX):
+        if offset > first_offset:
+            filesystem.remove(f"{path}/{format_offset(offset)}{SNAPSHOT_SUFFIX}")
+
+
+def _rebuild(filesystem: FileSystem, partition: TopicPartition, path: str, found: list[Finding]) -> None:
+    for finding in found:
+        if finding.path.endswith(SNAPSHOT_SUFFIX):
+            filesystem.remove(finding.path)
+    context = LogContext(
+        clock=SystemClock(),
+        filesystem=filesystem,
+        offload=InlineOffload(),
+        open_files=OpenFiles(filesystem),
+        schedule_flush=lambda log: None,
+        syncs_appends=False,
+    )
+    point = LoadPoint(is_clean=False, recovery_point=0, log_start_offset=0)
+    names = filesystem.list(path)
+    log: JafkaTopicLog | PartitionLog
+    if file_offsets(names, JAFKA_SUFFIX) and not file_offsets(names, LOG_SUFFIX):
+        log = JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), is_clean=False)
+    else:
+        log = load_log(context, partition, path, LogConfig(), point, _NEVER_MS)
+    work = log.begin_flush()
+    work.run()
+    log.end_flush(work, None)
+    log.close()
