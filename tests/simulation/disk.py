@@ -8,6 +8,8 @@ from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
 
 VOLUME_BYTES = 1 << 40
+REPORTED_FREE_BYTES = 8 << 20
+"""Keeps the default journal small enough to be created and reused within a run."""
 
 
 class Device:
@@ -146,7 +148,7 @@ class Disk(MemoryFileSystem):
         return self.device.descriptor_limit
 
     def volume_bytes(self, path):
-        return VOLUME_BYTES, self._free_bytes()
+        return VOLUME_BYTES, min(self._free_bytes(), REPORTED_FREE_BYTES)
 
     def _does_sync_fail(self, path):
         device = self.device

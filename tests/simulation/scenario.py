@@ -14,9 +14,10 @@ from tests.simulation.drills import retention_on_a_full_disk, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import require
+from tests.simulation.power_cuts import power_cuts
 from tests.simulation.settings import topic_settings
 
-DRILLS = {share_backlog: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
+DRILLS = {power_cuts: 0.04, share_backlog: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "streams": StreamsMember}
 

@@ -14,6 +14,7 @@ SHARD_COUNTS = (
 )
 BROKER = {
     "ottla.flush.policy": ("fsync", "os"),
+    "ottla.journal.bytes": (0, 32_768, 32_768, 65_536),
     "log.dirs": ("/data", "/data,/more"),
     "log.roll.ms": (10_000, HOUR * 1000),
     "log.retention.check.interval.ms": (7_000, 30_000),

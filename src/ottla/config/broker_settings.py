@@ -881,7 +881,7 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.jafka.retention.hours", LIST, (), BY_TOPIC, LOW, READ_ONLY,
             doc="`retention.ms` of topics that Jafka clients create, in hours, as `topic:hours` (Jafka's "
                 "`topic.log.retention.hours`)."),
-    Setting("ottla.journal.bytes", INT, 0, at_least(0), LOW, READ_ONLY,
+    Setting("ottla.journal.bytes", INT, 67_108_864, at_least(0), LOW, READ_ONLY,
             doc="Maximum size of each log directory's journal, through which one sync covers many partitions. It "
                 "takes at least 32 KiB and at most 1/32 of the free space. With 0, each partition is synced "
                 "separately."),

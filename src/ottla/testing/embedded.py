@@ -27,6 +27,7 @@ TIMEOUT_SECONDS: Final = 10.0
 
 DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
     **TEST_SETTINGS,
+    "ottla.journal.bytes": 0,  # it only saves syncs, which the scratch disk skips
     # Groups form and rebalance quickly.
     "group.streams.initial.rebalance.delay.ms": 0,
     **{

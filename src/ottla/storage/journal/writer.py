@@ -263,7 +263,7 @@ class Journal:
 
     def checkpoint(self) -> None:
         """Start flushing the logs that have entries, and then release those."""
-        self._is_checkpoint_requested = True
+        self._is_checkpoint_requested = self._file is not None
         if not self._is_writing:
             self._begin_checkpoint()
 
