@@ -49,6 +49,20 @@ _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
 """Linux's default `fs.nr_open`, and macOS's `OPEN_MAX`. Either applies even if the hard limit is unlimited."""
 
 
+class SyncNotStarted(OSError):
+    """A path could not be opened for a sync. Unlike a failed sync, this loses nothing and can be retried."""
+
+
+def open_for_sync(path: str) -> int:
+    """Return a descriptor of a file or directory. Raises `FileNotFoundError`, `SyncNotStarted`."""
+    try:
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        raise SyncNotStarted(error.errno, error.strerror, path) from error
+
+
 def sync_data(descriptor: int) -> None:
     """Make a file's data and size survive a power loss. Raises `OSError`."""
     if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):

@@ -33,10 +33,10 @@ from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
-from ottla.storage.kraft.quorum_state import CorruptQuorumState
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
+from ottla.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.storage.manager import LogManager
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 

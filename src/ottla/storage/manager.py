@@ -97,7 +97,13 @@ class LogManager:
 
     def __init__(self, config: BrokerConfig, clock: Clock, offload: Offload, filesystem: FileSystem) -> None:
         self._registry = PartitionRegistry(config, filesystem)
-        self._flusher = Flusher(offload, max_concurrent=flush_concurrency(filesystem.descriptor_limit()))
+        health = Health()
+        self._flusher = Flusher(
+            offload,
+            max_concurrent=flush_concurrency(filesystem.descriptor_limit()),
+            health=health,
+            is_awaited=config.flushes_before_ack,
+        )
         self._context = LogContext(
             clock=clock,
             filesystem=filesystem,
@@ -105,6 +111,7 @@ class LogManager:
             open_files=OpenFiles(filesystem),
             schedule_flush=self._flusher.schedule,
             syncs_appends=config.flushes_before_ack,
+            health=health,
         )
         self._background = BackgroundTasks(offload)
         journals = Journals(self._registry, self._context, self._background, config)
@@ -210,6 +217,7 @@ class LogManager:
         self._context.retries.stop()
         self._maintenance.stop()
         self._background.is_stopping = True
+        self._flusher.limit_retries()
         for log_format in self.formats.loaded():
             log_format.prepare_close()
         for log in self.loader.opened.values():

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from ottla.storage.kraft.quorum_state import QuorumState, write_quorum_state
 from ottla.storage.logdir.directory import DirectoryError
+from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
 from ottla.testing.faults import PowerCut
 from tests.storage.journal.harness import JOURNAL, A, B, Storage, flip, journaling, segment, set_aside
 

@@ -27,7 +27,6 @@ from ottla.storage.kraft.log import (
     find_metadata_directory,
     metadata_log_config,
 )
-from ottla.storage.kraft.quorum_state import CorruptQuorumState
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint
 from ottla.storage.kraft.snapshots import (
     ControlBodies,
@@ -36,6 +35,7 @@ from ottla.storage.kraft.snapshots import (
     parse_snapshot_name,
 )
 from ottla.storage.logdir.directory import DirectoryError, MetaProperties
+from ottla.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut

@@ -3,8 +3,8 @@
 A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
 logs are submitted together. Appends that arrive while it runs share the next one.
 
-Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that runs out
-of file descriptors is retried after a pause. Other errors are passed to the log.
+Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
+open a file is retried after a pause. A failed sync is passed to the log.
 """
 
 from __future__ import annotations
@@ -19,16 +19,19 @@ from typing import Final, Protocol
 
 from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError
+from ottla.health import Health, Problem
 from ottla.storage.fs.file_cache import SegmentFile
-from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors, is_out_of_space
+from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
+from ottla.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 
 MAX_CONCURRENT_FLUSHES: Final = 64
 """Limits concurrent flushes, because each keeps its files open."""
 PAUSE_SECONDS: Final = 0.1
-"""The retry delay after running out of file descriptors."""
+"""The retry delay after a file could not be opened."""
+SHUTDOWN_PAUSES: Final = 20
 IDLE: Final = 0
 SCHEDULED: Final = 1
 RUNNING: Final = 2
@@ -58,7 +61,7 @@ class FlushWork:
         self.started_at = 0.0
         """Set only while flushes are observed."""
         self.lacks_replacement = False
-        """True if a full disk prevented replacing a small file, which a later flush must retry."""
+        """True if an error prevented replacing a small file, which a later flush must retry."""
         self._filesystem = filesystem
         self._files: list[tuple[SegmentFile, File]] = []
         self._new_files: list[str] = []
@@ -86,7 +89,7 @@ class FlushWork:
         return bool(self._new_files or self._directories)
 
     def add_paths(self, files: Sequence[str], directories: Sequence[str]) -> None:
-        """Sync these closed files, and then these directories."""
+        """Sync these closed files if they still exist, and then these directories."""
         self._new_files += files
         self._directories += directories
 
@@ -95,7 +98,7 @@ class FlushWork:
         self._side_files += files
 
     def add_replacement(self, lock: RenameLock, path: str, data: bytes) -> None:
-        """Replace a small file first. On a full disk the old one stays; see `lacks_replacement`."""
+        """Replace a small file first. After an error the old one may stay; see `lacks_replacement`."""
         self._replacements.append((lock, path, data))
 
     def add_last(self, work: Callable[[], None], uses: SegmentFile | None = None) -> None:
@@ -115,15 +118,13 @@ class FlushWork:
             try:
                 lock.run(partial(self._filesystem.replace, path, data))
             except OSError as error:
-                if not is_out_of_space(error):
+                if is_out_of_descriptors(error):
                     raise
                 self.lacks_replacement = True
         for _, file in self._files:
             file.sync()
-        for path in self._new_files:
-            self._filesystem.sync_file(path)
-        for path in self._side_files:
-            with suppress(FileNotFoundError):
+        for path in self._new_files + self._side_files:
+            with suppress(FileNotFoundError):  # such as a metadata segment that a snapshot has replaced
                 self._filesystem.sync_file(path)
         for path in self._directories:
             if synced is None or path not in synced:
@@ -176,11 +177,14 @@ class Flusher:
 
     __slots__ = (
         "_begun",
+        "_blocked",
+        "_health",
+        "_is_awaited",
         "_is_beginning",
-        "_lacks_descriptors",
         "_max_concurrent",
         "_offload",
         "_pause",
+        "_pauses_left",
         "_queue",
         "_waiting",
         "_when_idle",
@@ -189,9 +193,15 @@ class Flusher:
     )
 
     def __init__(
-        self, offload: Offload, pause: Callable[[], None] = _pause, *, max_concurrent: int = MAX_CONCURRENT_FLUSHES
+        self,
+        offload: Offload,
+        pause: Callable[[], None] = _pause,
+        *,
+        max_concurrent: int = MAX_CONCURRENT_FLUSHES,
+        health: Health | None = None,
+        is_awaited: bool = True,
     ) -> None:
-        """`pause` runs on a thread while flushes wait for file descriptors.
+        """`pause` runs on a thread between retries. `is_awaited` tells whether producers wait for flushes.
 
         Each concurrent flush keeps its files open and may briefly need one more descriptor. Without a limit, they could
         all wait for each other.
@@ -205,8 +215,11 @@ class Flusher:
         """True while `_begin_queued` is scheduled."""
         self._waiting: list[Callable[[], None]] = []
         """Flushes to retry after the current pause."""
-        self._lacks_descriptors = False
-        """Suppresses repeated warnings until a flush succeeds."""
+        self._blocked: set[Flushable] = set()
+        """The logs whose current flush had to be retried."""
+        self._pauses_left: int | None = None
+        self._health = Health() if health is None else health
+        self._is_awaited = is_awaited
         self._when_idle: list[Callable[[], None]] = []
         self.observer: Callable[[float], None] | None = None
         self.running = 0
@@ -227,6 +240,10 @@ class Flusher:
             self._when_idle.append(callback)
         else:
             callback()
+
+    def limit_retries(self) -> None:
+        """Let blocked flushes fail soon, so that they cannot hold up the shutdown."""
+        self._pauses_left = SHUTDOWN_PAUSES
 
     def _enqueue(self, log: Flushable) -> None:
         log.flush_state = SCHEDULED
@@ -264,8 +281,8 @@ class Flusher:
         try:
             work = log.begin_flush()
         except OSError as error:
-            if is_out_of_descriptors(error):
-                self._try_again(partial(self._enqueue, log), error)
+            if self._pauses_left != 0 and not isinstance(error, FileNotFoundError):
+                self._try_again(log, partial(self._enqueue, log), error)
             else:
                 log.fail_flush(error)
                 self._set_idle(log)
@@ -279,10 +296,11 @@ class Flusher:
         self._offload.submit(work.run, partial(self._finish, log, work))
 
     def _finish(self, log: Flushable, work: FlushWork, error: BaseException | None) -> None:
-        if log.failure is None and is_out_of_descriptors(error):
-            self._try_again(partial(self._run_again, log, work, error), error)
+        is_retriable = error is not None and (is_out_of_descriptors(error) or isinstance(error, SyncNotStarted))
+        if is_retriable and log.failure is None and self._pauses_left != 0:
+            self._try_again(log, partial(self._run_again, log, work, error), error)
             return
-        self._lacks_descriptors = self._lacks_descriptors and error is not None
+        self._unblock(log)
         self._begun -= 1
         if self.observer is not None and work.started_at:
             self.observer(time.perf_counter() - work.started_at)
@@ -302,20 +320,31 @@ class Flusher:
         else:  # if it was deleted, its paths may now belong to another log
             self._finish(log, work, error)
 
-    def _try_again(self, flush: Callable[[], None], error: BaseException | None) -> None:
-        if not self._lacks_descriptors:
-            self._lacks_descriptors = True
-            _log.warning("flushes wait for file descriptors; raise the limit of open files: %s", error)
+    def _try_again(self, log: Flushable, flush: Callable[[], None], error: BaseException | None) -> None:
+        message = f"flushes wait for a file that cannot be opened: {error}"
+        if is_out_of_descriptors(error):
+            message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
+        self._health.report(Problem("flush", "logs", message, self._is_awaited), _log)
+        self._blocked.add(log)
         self._waiting.append(flush)
         if len(self._waiting) == 1:
             self._offload.submit(self._pause, self._resume)
 
+    def _unblock(self, log: Flushable) -> None:
+        if log in self._blocked:
+            self._blocked.remove(log)
+            if not self._blocked:
+                self._health.resolve("flush", "logs")
+
     def _resume(self, _: BaseException | None) -> None:
+        if self._pauses_left:
+            self._pauses_left -= 1
         waiting, self._waiting = self._waiting, []
         for flush in waiting:
             flush()
 
     def _set_idle(self, log: Flushable) -> None:
+        self._unblock(log)
         log.flush_state = IDLE
         self.running -= 1
         if not self.running:

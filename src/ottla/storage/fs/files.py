@@ -21,6 +21,7 @@ from ottla.system import (
     boot_id,
     descriptor_limit,
     is_cached,
+    open_for_sync,
     preallocate,
     sync_all,
     sync_data,
@@ -339,7 +340,7 @@ class LocalFileSystem:
                 shutil.rmtree(path)
 
     def sync_file(self, path: str) -> None:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = open_for_sync(path)
         try:
             sync_data(descriptor)
         finally:
@@ -385,7 +386,7 @@ class LocalFileSystem:
 
 
 def _sync_directory(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = open_for_sync(path)
     try:
         sync_all(descriptor)
     finally:

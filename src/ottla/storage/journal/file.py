@@ -10,7 +10,7 @@ from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 from ottla.random_ids import random_uuid
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
-from ottla.storage.kraft import quorum_state
+from ottla.storage.logdir import quorum_state
 from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
 
 MIN_BYTES: Final = 32 * 1024

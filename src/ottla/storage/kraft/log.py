@@ -32,7 +32,6 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
 from ottla.storage.flush.failure_marker import MARK
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, RecoveryPoint
 from ottla.storage.kraft.segments import Corruption, MetadataSegments
 from ottla.storage.kraft.snapshots import (
@@ -43,6 +42,7 @@ from ottla.storage.kraft.snapshots import (
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 from ottla.storage.logdir.directory import DirectoryError, LogDirectory
+from ottla.storage.logdir.quorum_state import FILE_NAME, QuorumState, read_quorum_state, write_quorum_state
 from ottla.storage.manager import LogManager
 
 _log = logging.getLogger(__name__)

@@ -11,7 +11,6 @@ from ottla.model import TopicId, TopicPartition
 from ottla.records.control import ControlType
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.kraft.log import METADATA_PARTITION
-from ottla.storage.kraft.quorum_state import FILE_NAME, QuorumState, write_quorum_state
 from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
@@ -28,6 +27,7 @@ from ottla.storage.logdir.directory import (
     MetaProperties,
     format_meta_properties,
 )
+from ottla.storage.logdir.quorum_state import FILE_NAME, QuorumState, write_quorum_state
 
 
 class ExportedMetadata(NamedTuple):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.kraft.quorum_state import (
+from ottla.storage.logdir.quorum_state import (
     CorruptQuorumState,
     QuorumState,
     format_quorum_state,
