@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import json
 import random
-import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -18,8 +17,8 @@ from uuid import uuid4
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient
 
+from benchmarks.java import JavaProgram
 from benchmarks.rounds import Load, Run, Sample, repeat
-from benchmarks.systems import kafka_home
 from benchmarks.target import LoadFailed, Target
 
 TIMEOUT_S: Final = 60
@@ -116,47 +115,34 @@ def _metadata(partitions: int, target: Target) -> Iterator[Run]:
     yield repeat(step)
 
 
-class JavaClients(ExitStack):
-    """One JVM, started on first use, that runs the Java loads for all systems (`JavaLoads.java`)."""
-
-    _process: subprocess.Popen[str] | None = None
-
-    @contextmanager
-    def load(self, kind: str, partitions: int, target: Target) -> Iterator[Run]:
-        def run(seconds: float) -> Sample:
-            started = time.monotonic()
-            return Sample(self._call("run", target.address, seconds), time.monotonic() - started)
-
-        self._call(kind, target.address, _topic(target, partitions), partitions)
-        yield run
-        if self._process is not None:
-            self._call("close", target.address)
-
-    def _call(self, *words: object) -> int:
-        process = self._process = self._process or self._start()
-        assert process.stdin is not None and process.stdout is not None
-        print(*words, file=process.stdin, flush=True)
-        for line in process.stdout:
-            if line.startswith("done "):
-                return int(line.split()[1])
-        self._process = None
-        raise LoadFailed("the Java client exited")
-
-    def _start(self) -> subprocess.Popen[str]:
-        events = Path(self.enter_context(tempfile.TemporaryDirectory())) / "events"
+@contextmanager
+def java_clients() -> Iterator[JavaProgram]:
+    with tempfile.TemporaryDirectory() as folder:
+        events = Path(folder) / "events"
         events.write_bytes(b"\n".join(EVENTS))
-        source = Path(__file__).with_name("JavaLoads.java")
-        command = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{kafka_home()}/libs/*", str(source), str(events)]
-        return self.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+        with JavaProgram("JavaLoads.java", str(events), flags=["-XX:TieredStopAtLevel=1"]) as java:
+            yield java
 
 
-def application_loads(java: JavaClients) -> Iterator[Load]:
+@contextmanager
+def _java(java: JavaProgram, kind: str, partitions: int, target: Target) -> Iterator[Run]:
+    def run(seconds: float) -> Sample:
+        started = time.monotonic()
+        return Sample(java.call("run", target.address, seconds)[0], time.monotonic() - started)
+
+    java.call(kind, target.address, _topic(target, partitions), partitions)
+    yield run
+    if java.is_running:
+        java.call("close", target.address)
+
+
+def application_loads(java: JavaProgram) -> Iterator[Load]:
     for codec in ("none", "lz4", "zstd", "snappy"):
         name = "uncompressed" if codec == "none" else codec
         yield Load(f"librdkafka bulk produce, {name}", "record", partial(_bulk, codec))
-    yield Load("Java bulk produce, lz4", "record", partial(java.load, "bulk", BULK_PARTITIONS))
+    yield Load("Java bulk produce, lz4", "record", partial(_java, java, "bulk", BULK_PARTITIONS))
     yield Load("librdkafka tail and commit, 12 partitions", "record", partial(_tail, 12, commits=True))
     for partitions in (50, 500):
         yield Load(f"librdkafka tail, {partitions} partitions", "record", partial(_tail, partitions))
-    yield Load("Java tail, 500 partitions", "record", partial(java.load, "tail", 500))
+    yield Load("Java tail, 500 partitions", "record", partial(_java, java, "tail", 500))
     yield Load("librdkafka Metadata, 500 partitions", "request", partial(_metadata, 500))

@@ -2,7 +2,7 @@
 
     python -m benchmarks.bench [SECTION ...] [--rounds 5] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
 
-All sections take about ten minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
+All sections take about 15 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
 docs/performance.md describes the method. Exits with 1 if a load failed.
 """
 
@@ -17,14 +17,16 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from benchmarks.applications import JavaClients, application_loads
+from benchmarks.applications import application_loads, java_clients
 from benchmarks.chart import cpu_ratios, draw
 from benchmarks.client import measure_clients
+from benchmarks.defaults import default_loads
 from benchmarks.growth import growth_loads
+from benchmarks.java import JavaProgram
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
 from benchmarks.producer_ids import measure_producer_ids
 from benchmarks.report import KAFKA, Sheet, describe_machine, progress, write_into
-from benchmarks.restart import measure_restart, measure_startup
+from benchmarks.restart import measure_recovery, measure_restart, measure_startup
 from benchmarks.rounds import Comparison, Load
 from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
 from benchmarks.target import LoadFailed, Target, started
@@ -50,6 +52,9 @@ class Bench(ExitStack):
     def restart(self) -> list[Sheet]:
         return [measure_restart(min(self._options.rounds, SLOW_ROUNDS))]
 
+    def recovery(self) -> list[Sheet]:
+        return [measure_recovery()]
+
     def producers(self) -> list[Sheet]:
         return [measure_producer_ids(self._options.rounds)]
 
@@ -66,8 +71,12 @@ class Bench(ExitStack):
     def durable(self) -> list[Sheet]:
         return self._compare(DURABLE_LOADS, ("kafka", "ottla"))
 
+    def defaults(self) -> list[Sheet]:
+        with JavaProgram("DefaultProducer.java") as java:
+            return self._compare(default_loads(java), ("kafka", "ottla"))
+
     def applications(self) -> list[Sheet]:
-        with JavaClients() as java:
+        with java_clients() as java:
             return self._compare(application_loads(java), BROKERS)
 
     def growth(self) -> list[Sheet]:
@@ -88,10 +97,12 @@ class Bench(ExitStack):
 SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
     "startup": Bench.startup,
     "restart": Bench.restart,
+    "recovery": Bench.recovery,
     "producers": Bench.producers,
     "client": Bench.client,
     "protocol": Bench.protocol,
     "durable": Bench.durable,
+    "defaults": Bench.defaults,
     "applications": Bench.applications,
     "growth": Bench.growth,  # last, because it leaves 10,000 partitions on each broker
 }

@@ -17,7 +17,7 @@ SAMPLE_MEGABYTES: Final = 256
 _topic_numbers: Final = count()
 
 
-def _touch_memory() -> None:
+def touch_memory() -> None:
     """Have the kernel hold free memory for a sample's data.
 
     A virtual machine returns free memory to its host after a second or two. Getting it back page by page costs several
@@ -37,7 +37,7 @@ def _latencies(result: Mapping[str, float]) -> dict[str, float]:
     return {"p50 µs": result["p50_us"], "p99 µs": result["p99_us"]}
 
 
-def _plural(number: int, noun: str) -> str:
+def plural(number: int, noun: str) -> str:
     return f"{number} {noun}{'s' * (number > 1)}"
 
 
@@ -52,7 +52,7 @@ def produce_batches(kilobytes: int, conns: int) -> Load:
             target.call("produce", total=int(SAMPLE_MEGABYTES * max(seconds, 1)), maxseconds=seconds, **flags)
         )
 
-    return Load(f"produce {kilobytes} KB, {_plural(conns, 'connection')}", "MB", open_load, _touch_memory)
+    return Load(f"produce {kilobytes} KB, {plural(conns, 'connection')}", "MB", open_load, touch_memory)
 
 
 def produce_records(conns: int, partitions: int, configs: Mapping[str, str] | None = None) -> Load:
@@ -70,7 +70,7 @@ def produce_records(conns: int, partitions: int, configs: Mapping[str, str] | No
 
         yield run
 
-    name = f"produce 100 B, {_plural(conns, 'connection')}, {_plural(partitions, 'partition')}"
+    name = f"produce 100 B, {plural(conns, 'connection')}, {plural(partitions, 'partition')}"
     return Load(name, "request", open_load)
 
 
@@ -86,7 +86,7 @@ def fetch(size: str, max_bytes: int, conns: int, batch_kilobytes: int) -> Load:
             target.call("fetch", maxbytes=max_bytes, total=10**6, maxseconds=seconds, **flags)
         )
 
-    return Load(f"fetch {size}, {_plural(conns, 'connection')}", "MB", open_load)
+    return Load(f"fetch {size}, {plural(conns, 'connection')}", "MB", open_load)
 
 
 @contextmanager

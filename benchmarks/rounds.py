@@ -23,7 +23,7 @@ IDLE_SHARE: Final = 0.2
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """How many operations a load completed, in how long, and any latencies that it measured."""
+    """How many operations a load completed, in how long, and any latencies or other costs that it measured."""
 
     count: float
     seconds: float
