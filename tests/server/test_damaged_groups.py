@@ -165,7 +165,8 @@ def test_a_damaged_partition_of_offsets_costs_its_own_groups_alone(
 
     with caplog.at_level(logging.WARNING):
         asyncio.run(use_the_rest())
-    (line,) = [record.getMessage() for record in caplog.records]
+    line, readiness = [record.getMessage() for record in caplog.records]
+    assert readiness == f"not ready: {line}"
     assert line.startswith(f"__consumer_offsets-2 cannot be loaded: {lost}/{0:020d}.log, byte {position}: ")
     assert [path.read_bytes() for path in lost.glob("*.log")] == [damaged]
 

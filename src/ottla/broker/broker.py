@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ottla.broker.coordinators import Coordinators
@@ -21,6 +22,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory
+from ottla.broker.runtime.retries import Retries
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.topics import Topic, Topics
@@ -36,7 +38,6 @@ from ottla.engine import (
 )
 from ottla.errors import (
     KafkaError,
-    KafkaStorageError,
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     from ottla.broker.share.manager import ShareManager
     from ottla.broker.transactions.coordinator import TransactionCoordinator
     from ottla.broker.transactions.participant import Participant
+
 
 _log = logging.getLogger(__name__)
 
@@ -88,6 +90,7 @@ class Broker:
         self.clock = clock
         self.timers = timers
         self.health = Health() if health is None else health
+        self._retries = Retries("metadata", self.health, timers, clock, _log)
         self.offload = offload
         self.time_slices = TimeSlices(timers, clock)
         self.fetch_sessions = FetchSessions(
@@ -123,6 +126,7 @@ class Broker:
         """Stop everything that appends in the background, so that the logs can close."""
         if self._shares is not None:
             self._shares.close()
+        self._retries.close()
         self.coordinators.close()
 
     # -- components created on first use, to keep their imports out of startup --
@@ -257,10 +261,8 @@ class Broker:
                 self.fetches.notify([partition])
 
     def _note_moved(self, partition: TopicPartition, directory_id: bytes) -> None:
-        try:
-            self.metadata.assign_directory(partition, directory_id)
-        except KafkaStorageError:  # the log has moved even if the metadata does not say so
-            _log.exception("failed to record a log's new directory", extra={"partition": str(partition)})
+        assign = partial(self.metadata.assign_directory, partition, directory_id)
+        self._retries.run(f"record the new directory of {partition}", assign)
 
     def check_writable(self) -> None:
         """Raise `PolicyViolation` if the broker is read-only."""

@@ -160,7 +160,13 @@ class Coordinators:
 
         broker = self._broker
         return ShardServices(
-            self._store, broker.timers, broker.clock, broker.time_slices, self._prepare_append, self._leadership.lease
+            self._store,
+            broker.timers,
+            broker.clock,
+            broker.time_slices,
+            broker.health,
+            self._prepare_append,
+            self._leadership.lease,
         )
 
     def _prepare_append(self, shard: Shard) -> None:

@@ -125,6 +125,7 @@ class LocalEngine:
         if foreign := self._log.foreign_logs():
             self._adopt_jafka_logs(foreign)
         self._metadata.watch_snapshot_age(self._timers, self._clock)
+        self._log.health.add_check(self._metadata.problems)
 
     def start_background_tasks(self) -> None:
         if not self._is_read_only:

@@ -42,13 +42,15 @@ DIRECTORY_ID = bytes(15) + b"d"
 class ConsumerBench(Bench):
     """One coordinator with a view of topics."""
 
-    def __init__(self, store: MemoryShards | None = None, clock: ManualClock | None = None, **settings: str) -> None:
+    def __init__(
+        self, store: MemoryShards | None = None, clock: ManualClock | None = None, metadata=None, **settings: str
+    ) -> None:
         self.store = store or MemoryShards()
         self.clock = clock or ManualClock(wall_ms=1_700_000_000_000)
         self.timers = Timers()
         named = {name.replace("_", "."): value for name, value in settings.items()}
         self.settings = CurrentConfig(BrokerConfig.from_properties({**SETTINGS, **named}))
-        self.metadata = state_of(FeatureLevelRecord(name="group.version", feature_level=1))
+        self.metadata = metadata or state_of(FeatureLevelRecord(name="group.version", feature_level=1))
         self.topic_ids: dict[str, bytes] = {}
         self._uuids = 0
         services = GroupServices(self.clock, self.settings, self._new_uuid)
@@ -62,12 +64,12 @@ class ConsumerBench(Bench):
 
     def restarted(self, **settings: str) -> ConsumerBench:
         """Another coordinator on the same records and topics."""
-        bench = ConsumerBench(self.store, self.clock, **settings)
-        for name, number in self.topic_ids.items():
-            topic = self.metadata.topic(name)
-            assert topic is not None
-            bench.topic(name, len(topic.partitions), number=int.from_bytes(number, "big"))
+        bench = ConsumerBench(self.store, self.clock, self.metadata, **settings)
+        bench.topic_ids = self.topic_ids
         return bench
+
+    def id_of(self, topic: str) -> bytes:
+        return self.topic_ids.get(topic, bytes(16))
 
     def _new_uuid(self) -> str:
         self._uuids += 1

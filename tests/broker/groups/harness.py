@@ -20,6 +20,7 @@ from ottla.broker.groups.classic.requests import (
 from ottla.broker.groups.coordinator import GroupCoordinator
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offsets import OffsetToCommit
+from ottla.broker.metadata.records import TopicRecord
 from ottla.broker.runtime.shards import ShardServices
 from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.clock import Timers
@@ -27,6 +28,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
 from ottla.engine import Shard, StateBatch, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaError
+from ottla.health import Health
 from ottla.model import TopicPartition
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned
@@ -183,17 +185,18 @@ class Member:
 
 
 def shard_services(store, timers, clock):
-    return ShardServices(store, timers, clock, TimeSlices(timers, clock), prepare_append=lambda shard: None)
+    return ShardServices(store, timers, clock, TimeSlices(timers, clock), Health(), prepare_append=lambda shard: None)
 
 
 def make_coordinator(
-    store: StateStore, timers: Timers, clock: ManualClock, settings: CurrentConfig
+    store: StateStore, timers: Timers, clock: ManualClock, settings: CurrentConfig, topic_ids=(TOPIC_ID,)
 ) -> GroupCoordinator:
     """A coordinator whose member ids can be told in advance; it has no shards yet."""
     numbers = itertools.count(1)
     services = GroupServices(clock, settings, new_uuid=lambda: f"uuid{next(numbers)}")
+    metadata = state_of(*(TopicRecord(name=one.hex(), topic_id=one) for one in topic_ids))
     return GroupCoordinator(
-        runtime=shard_services(store, timers, clock), services=services, share_calls=None, metadata=state_of()
+        runtime=shard_services(store, timers, clock), services=services, share_calls=None, metadata=metadata
     )
 
 
@@ -212,6 +215,9 @@ class Bench:
     def restart(self, **settings: str) -> Bench:
         """Another coordinator on the same records, at the same time."""
         return Bench(self.store, self.clock, **settings)
+
+    def id_of(self, topic: str) -> bytes:
+        return TOPIC_ID
 
     def member(self, **said: object) -> Member:
         return Member(self, **said)  # type: ignore[arg-type]
@@ -261,7 +267,7 @@ class Bench:
                 group_id,
                 claim or MemberClaim(),
                 [
-                    OffsetToCommit(TopicPartition(topic, partition), offset, -1, metadata, TOPIC_ID)
+                    OffsetToCommit(TopicPartition(topic, partition), offset, -1, metadata, self.id_of(topic))
                     for topic, partition, offset in offsets
                 ],
                 expire_timestamp_ms=expire_timestamp_ms,

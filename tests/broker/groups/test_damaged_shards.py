@@ -15,7 +15,7 @@ import pytest
 from ottla.broker.groups.classic.requests import LeavingMember, SyncRequest
 from ottla.broker.groups.group import MemberClaim
 from ottla.engine import Shard, StateBatch
-from ottla.errors import KafkaError, KafkaStorageError, NotCoordinator
+from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
 from tests.broker.groups.harness import PARTITIONS, Bench, MemoryShards
@@ -39,7 +39,7 @@ class DamagedShards(MemoryShards):
     def load(self, shard: Shard) -> Iterator[StateBatch]:
         yield from super().load(shard)
         if self.is_damaged and shard == DAMAGED:
-            raise KafkaStorageError(PROBLEM)
+            raise KafkaStorageError(PROBLEM) from CorruptMessage()
 
 
 def committed_bench(make: Callable[..., Bench] = Bench) -> Bench:

@@ -51,7 +51,8 @@ def store(case: str, tmp_path_factory: pytest.TempPathFactory) -> LocalStateStor
 def coordinator(case: str, store: LocalStateStore) -> GroupCoordinator:
     """A coordinator that has replayed them."""
     settings = CurrentConfig(BrokerConfig.from_properties({}))
-    made = make_coordinator(store, Timers(), ManualClock(), settings)
+    topic_ids = set(store._logs.partitions().values())
+    made = make_coordinator(store, Timers(), ManualClock(), settings, topic_ids)
     made.shards.load_all([0] * shard_count(case))
     return made
 

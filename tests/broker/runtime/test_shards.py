@@ -7,7 +7,8 @@ from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.clock import Timers
 from ottla.engine import Shard, StateBatch, StateRecord
 from ottla.errors import CoordinatorLoadInProgress, KafkaStorageError, NotCoordinator, NotLeaderOrFollower
-from tests.broker.groups.harness import Bench, MemoryShards, shard_services
+from tests.broker.groups.consumer_harness import ConsumerBench
+from tests.broker.groups.harness import MemoryShards, shard_services
 from tests.broker.metadata.harness import new_ticket
 from tests.support.turns import BusyClock
 
@@ -106,8 +107,12 @@ def test_a_failed_ticket_unloads_the_shard():
 
 
 def test_a_group_shard_drops_offsets_of_topics_deleted_while_it_was_unloaded():
-    bench = Bench()
+    bench = ConsumerBench()
+    bench.topic("t", 1)
     bench.commit(("t", 0, 7))
     assert bench.committed() == {("t", 0): 7}
-    bench.coordinator.shards.load(bench.coordinator.shards.partition_of("g"), 6)
+    partition = bench.coordinator.shards.partition_of("g")
+    bench.coordinator.shards.unload(partition)
+    bench.delete_topic("t")
+    bench.coordinator.shards.load(partition, 6)
     assert bench.committed() == {}

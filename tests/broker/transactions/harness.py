@@ -142,7 +142,7 @@ class SimulatedBroker(Restartable):
     async def start(self):
         with (
             patch("ottla.broker.runtime.loop.ThreadPoolExecutor", lambda *_, **__: SlowDisk(self.dice)),
-            patch("ottla.server.LocalPeers", functools.partial(ScriptedPeers, self)),
+            patch("ottla.engines.base.LocalPeers", functools.partial(ScriptedPeers, self)),
         ):
             self.server = Server(BrokerConfig.from_properties(self.settings), clock=self.clock, filesystem=self.files)
             self.server._offload._kernel._is_unavailable = True

@@ -96,7 +96,7 @@ class GroupCoordinator:
         self._share_calls = share_calls
         self._settings = GroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
-        self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_takeover)
+        self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_load)
 
     # -- shards ---------------------------------------------------------------------------------------------------
 
@@ -106,16 +106,16 @@ class GroupCoordinator:
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
         share = ShareProtocol(shard, self._services, self._settings, self._topics, self._share_calls)
         streams = StreamsProtocol(shard, self._services, self._settings, self._topics)
-        offset_commits = OffsetCommits(shard, self._services)
+        offset_commits = OffsetCommits(shard, self._services, self._topics)
         if not self._is_read_only:
             shard.on_loaded(offset_commits.schedule_expiry)
         return _Protocols(
             shard, classic, consumer, share, streams, offset_commits, ClassicMembers(shard, self._services, consumer)
         )
 
-    def _on_takeover(self, protocols: _Protocols) -> Steps[None]:
-        yield from protocols.share.forget_deleted_topics()
-        yield from protocols.offset_commits.forget_missing_topics(self._topics)
+    def _on_load(self, protocols: _Protocols) -> Steps[None]:
+        protocols.share.forget_deleted_topics()
+        yield from protocols.offset_commits.forget_missing_topics()
 
     def find(self, group_id: str) -> Group | None:
         """Return a group of any type, or None. Raises `NotCoordinator`."""
@@ -356,4 +356,4 @@ class GroupCoordinator:
         names = list(topics)
         for protocols in self.shards.loaded():
             protocols.offset_commits.forget_topics(names)
-            protocols.shard.log.spawn(protocols.share.forget_deleted_topics())
+            protocols.share.forget_deleted_topics()

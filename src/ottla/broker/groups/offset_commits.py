@@ -6,7 +6,6 @@ once durable.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -31,11 +30,10 @@ from ottla.errors import (
     KafkaError,
     OffsetMetadataTooLarge,
     RecordListTooLarge,
+    UnknownTopicOrPartition,
 )
 from ottla.model import ZERO_TOPIC_ID, ProducerIdentity, TopicPartition
 from ottla.protocol.internal.framing import CoordinatorRecord
-
-_log = logging.getLogger(__name__)
 
 MINUTE_MS: Final = 60_000
 RECORDS_PER_BATCH: Final = 5_000
@@ -47,11 +45,13 @@ Outcomes = list[KafkaError | None]
 class OffsetCommits:
     """The offsets of one shard's groups."""
 
-    __slots__ = ("_expiry", "_services", "_shard")
+    __slots__ = ("_expiry", "_services", "_shard", "_topics", "_unwritten")
 
-    def __init__(self, shard: GroupShard, services: GroupServices) -> None:
+    def __init__(self, shard: GroupShard, services: GroupServices, topics: GroupTopics) -> None:
         self._shard = shard
         self._services = services
+        self._topics = topics
+        self._unwritten: list[CoordinatorRecord] = []  # tombstones of offsets that are already gone from memory
         self._expiry = shard.log.deadline(self._expire)
 
     # -- requests ---------------------------------------------------------------------------------------------------
@@ -86,6 +86,9 @@ class OffsetCommits:
         outcomes: Outcomes = [
             OffsetMetadataTooLarge() if len(one.metadata) > max_metadata_bytes else None for one in offsets
         ]
+        for index, one in enumerate(offsets):
+            if self._is_deleted(one.topic_id):  # while the request waited
+                outcomes[index] = UnknownTopicOrPartition()
         now_ms = self._services.clock.wall_ms()
         self._commit(
             [
@@ -128,6 +131,7 @@ class OffsetCommits:
 
     def _commit(self, records: Sequence[CoordinatorRecord], producer: ProducerIdentity | None = None) -> None:
         """Append a request's records. Raises the error to return to the client."""
+        self._write_tombstones(self._unwritten)  # written later, they could delete these offsets
         try:
             if producer is None:
                 self._shard.commit(records)
@@ -141,29 +145,36 @@ class OffsetCommits:
     def forget_topics(self, topics: Iterable[str]) -> None:
         """Delete all groups' offsets for deleted topics."""
         offsets = self._shard.offsets
-        self._commit_cleanup(
+        self._discard(
             [
-                offset_tombstone(group_id, partition)
+                (group_id, partition)
                 for topic in topics
                 for group_id in offsets.groups_with(topic)
                 for partition in offsets.partitions_of(group_id, topic)
             ]
         )
 
-    def forget_missing_topics(self, topics: GroupTopics) -> Steps[None]:
+    def forget_missing_topics(self) -> Steps[None]:
         """Delete the offsets of topic ids that no longer exist."""
         version = None
-        while version != topics.version:  # a topic may be deleted between steps
-            version = topics.version
+        while version != self._topics.version:  # a topic may be deleted between steps
+            version = self._topics.version
             for group_id in list(self._shard.groups):
-                self._commit_cleanup(
-                    [
-                        offset_tombstone(group_id, partition)
-                        for partition, committed in self._shard.offsets.expirable(group_id)
-                        if committed.topic_id != ZERO_TOPIC_ID and topics.name_of(committed.topic_id) is None
-                    ]
-                )
+                partitions = self._shard.offsets.of_deleted_topics(group_id, self._is_deleted)
+                self._discard([(group_id, partition) for partition in partitions])
                 yield
+
+    def _is_deleted(self, topic_id: bytes) -> bool:
+        return topic_id != ZERO_TOPIC_ID and self._topics.name_of(topic_id) is None
+
+    def _discard(self, keys: Sequence[tuple[str, TopicPartition]]) -> None:
+        """Forget offsets at once, even on a full disk: a new topic of the same name must not inherit them."""
+        for group_id, partition in keys:
+            self._unwritten.append(offset_tombstone(group_id, partition))
+            self._shard.offsets.replay(self._unwritten[-1])
+        if keys:
+            task = f"delete the offsets of deleted topics in {self._shard.log}"
+            self._shard.log.retries.run(task, lambda: self._write_tombstones(self._unwritten))
 
     def schedule_expiry(self) -> None:
         """Schedule the next periodic check for expired offsets."""
@@ -172,9 +183,15 @@ class OffsetCommits:
     def _expire(self) -> None:
         """Delete expired offsets, and empty groups that have none left."""
         self.schedule_expiry()
+        if self._shard.groups:
+            self._shard.log.retries.run(f"delete expired offsets in {self._shard.log}", self._delete_expired)
+
+    def _delete_expired(self) -> None:
         retention_ms = self._services.integer("offsets.retention.minutes") * MINUTE_MS
         rule = ExpiryRule(retention_ms, self._services.clock.wall_ms())
-        self._commit_cleanup([record for group in self._shard.groups.values() for record in self._expired(group, rule)])
+        self._write_tombstones(
+            [record for group in self._shard.groups.values() for record in self._expired(group, rule)]
+        )
 
     def _expired(self, group: Group, rule: ExpiryRule) -> list[CoordinatorRecord]:
         offsets, group_id = self._shard.offsets, group.group_id
@@ -191,9 +208,15 @@ class OffsetCommits:
             records += group.tombstones()
         return records
 
-    def _commit_cleanup(self, records: Sequence[CoordinatorRecord]) -> None:
-        try:
-            for start in range(0, len(records), RECORDS_PER_BATCH):
-                self._shard.commit(records[start : start + RECORDS_PER_BATCH])
-        except KafkaError:
-            _log.exception("failed to write offset tombstones", extra={"shard": str(self._shard.log)})
+    def _write_tombstones(self, records: list[CoordinatorRecord]) -> None:
+        """Append records in batches that fit into a segment, removing them from the list. Raises `KafkaError`."""
+        count = RECORDS_PER_BATCH
+        while records:
+            try:
+                self._shard.commit(records[:count])
+            except RecordListTooLarge:
+                if count == 1:
+                    raise
+                count //= 2
+            else:
+                del records[:count]

@@ -5,7 +5,7 @@ Offsets committed in a transaction stay pending until its marker arrives (KIP-44
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, NO_PRODUCER_ID, TopicPartition
@@ -107,6 +107,19 @@ class CommittedOffsets:
             for partition in partitions
         )
         return list(dict.fromkeys(found))
+
+    def of_deleted_topics(self, group_id: str, is_deleted: Callable[[bytes], bool]) -> list[TopicPartition]:
+        """Return the partitions whose committed and pending offsets all have the ids of deleted topics."""
+        tables = [table[group_id] for table in (self._by_group, *self._pending.values()) if group_id in table]
+        topic_ids = {one.topic_id for table in tables for partitions in table.values() for one in partitions.values()}
+        deleted = set(filter(is_deleted, topic_ids))
+        if not deleted:
+            return []
+        return [
+            TopicPartition(topic, number)
+            for topic, number in self.partitions_of(group_id)
+            if all(table[topic][number].topic_id in deleted for table in tables if number in table.get(topic, ()))
+        ]
 
     def expirable(self, group_id: str) -> Iterator[tuple[TopicPartition, CommittedOffset]]:
         """The offsets of a group that no open transaction is about to replace."""

@@ -151,7 +151,8 @@ class MetadataController(ABC):
                 raise refuse_change()
             return decision
 
-        return self._submit(decide_if_allowed, needs_space=needs_space)
+        committed = yield from self._submit(decide_if_allowed, needs_space=needs_space)
+        return Committed(committed.result, None) if validate_only else committed
 
     @abstractmethod
     def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:

@@ -37,6 +37,7 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Shard, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaStorageError
+from ottla.health import Problem
 from ottla.model import METADATA_TOPIC, TopicId
 
 _log = logging.getLogger(__name__)
@@ -91,6 +92,8 @@ class LocalController(MetadataController):
         self._store = store
         self._max_record_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
         self._epoch = 0
+        self._last_ticket: Ticket | None = None
+        self._snapshot_problem: Problem | None = None
         self._snapshot_timer: SnapshotTimer | None = None
 
     @property
@@ -157,7 +160,10 @@ class LocalController(MetadataController):
         for record in records:
             if isinstance(record, PartitionChangeRecord):
                 self.write_leader_epoch(TopicId(record.topic_id), record.partition_id)
-        return Committed(result, self._append(records, needs_space=needs_space) if records else None)
+        if records:
+            return Committed(result, self._append(records, needs_space=needs_space))
+        last = self._last_ticket  # a result such as "the topic exists" must not reveal what a crash could undo
+        return Committed(result, None if last is None or last.is_durable else last)
 
     def write_leader_epoch(self, topic_id: TopicId, partition: int) -> Ticket | None:
         if not self._state.has_unwritten_epoch(topic_id, partition):
@@ -178,6 +184,7 @@ class LocalController(MetadataController):
         version = self._state.metadata_version
         values = [encode_record(record, version) for record in records]
         ticket = self._store.append(METADATA_SHARD, [StateRecord(None, value) for value in values], self._epoch)
+        self._last_ticket = ticket
         for value in values:
             self._state.replay(value)
         self._notify_listener()
@@ -190,12 +197,20 @@ class LocalController(MetadataController):
     def _try_snapshot(self) -> None:
         try:
             self.snapshot()
-        except OSError:  # the log still has the records; the next change or timer retries
-            _log.exception("the metadata snapshot cannot be written")
+        except OSError as error:  # the log still has the records; the next change or timer retries
+            message = f"the metadata snapshot cannot be written: {error}"
+            if self._snapshot_problem is None:
+                _log.error("%s", message)
+            self._snapshot_problem = Problem("metadata", "snapshot", message)
+
+    def problems(self) -> list[Problem]:
+        """A check for `Health`."""
+        return [] if self._snapshot_problem is None else [self._snapshot_problem]
 
     def snapshot(self) -> None:
         """Write a snapshot, so that earlier records can be deleted."""
         self._store.snapshot(METADATA_SHARD, self._snapshot_records())
+        self._snapshot_problem = None
         if self._snapshot_timer is not None:
             self._snapshot_timer.note_snapshot()
 

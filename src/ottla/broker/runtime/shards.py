@@ -19,19 +19,22 @@ from weakref import WeakSet
 
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.lease import Lease
+from ottla.broker.runtime.retries import RETRY_SECONDS, Retries
 from ottla.broker.runtime.time_slices import Steps, TimeSlices, run_to_completion
 from ottla.broker.runtime.waiting import Promise
-from ottla.clock import Clock, Timers
+from ottla.clock import Clock, Timer, Timers
 from ottla.engine import CoordinatorStore, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import (
     CoordinatorLoadInProgress,
+    CorruptMessage,
     KafkaError,
     KafkaStorageError,
     NotCoordinator,
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from ottla.model import ProducerIdentity, TxnMarker
+from ottla.health import Health, Problem
+from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
 from ottla.protocol.primitives import DecodeError
 from ottla.records.hashing import coordinator_partition
 
@@ -39,6 +42,8 @@ _log = logging.getLogger(__name__)
 
 RECORDS_PER_STEP: Final = 256
 """How many records a shard processes between yields."""
+MAX_RELOAD_SECONDS: Final = 30.0
+PROBLEM_KIND: Final = "coordinator"
 
 T = TypeVar("T")
 Done = Callable[[KafkaError | None], None]
@@ -52,6 +57,7 @@ class ShardServices:
     timers: Timers
     clock: Clock
     time_slices: TimeSlices
+    health: Health
     prepare_append: Callable[[Shard], None]
     """Called before each append. Raises if this broker cannot write to the partition."""
     lease: Lease | None = None
@@ -66,11 +72,12 @@ class ShardLog:
         self.shard = shard
         self.epoch = epoch
         self.is_open = True
+        self.retries = Retries(PROBLEM_KIND, services.health, services.timers, services.clock, _log)
         self._services = services
         self._on_failure = on_failure
         self._pending: Ticket | None = None  # the last append, until it is durable
         self._waiters: deque[tuple[Ticket, Done]] = deque()
-        self._calls: set[Promise[Any]] = set()
+        self._calls: dict[Promise[Any], None] = {}  # a dict as an ordered set
         self._deadlines: WeakSet[Deadline] = WeakSet()
 
     def __str__(self) -> str:
@@ -154,10 +161,10 @@ class ShardLog:
     def wait(self, reply: Promise[T | None], timeout_ms: int) -> Steps[T | None]:
         """Wait for a reply, such as a peer's; return None on timeout. Raises `NotCoordinator` on unload."""
         self.check_open()
-        self._calls.add(reply)
+        self._calls[reply] = None
         deadline = self._services.clock.monotonic() + timeout_ms / 1000
         value = yield from reply.wait_until(self._services.timers, deadline, None)
-        self._calls.discard(reply)
+        self._calls.pop(reply, None)
         self.check_open()
         return value
 
@@ -175,6 +182,21 @@ class ShardLog:
         """Run background steps until they end or the shard is unloaded. Failures are logged."""
         self._services.time_slices.run(self._while_open(steps), lambda _: None, self._log_failure)
 
+    def spawn_retrying(self, task: str, attempt: Callable[[], Steps[None]]) -> None:
+        """Like `spawn`, but start again after a `KafkaError`. `task` is as for `Retries`."""
+
+        def run() -> Steps[None]:
+            self.retries.cancel(task)
+            try:
+                yield from attempt()
+            except KafkaError as error:
+                self.check_open()
+                self.retries.schedule(task, error, partial(self.spawn_retrying, task, attempt))
+            else:
+                self.retries.resolve(task)
+
+        self.spawn(run())
+
     def _while_open(self, steps: Steps[None]) -> Steps[None]:
         for wait in steps:
             yield wait
@@ -188,13 +210,14 @@ class ShardLog:
     def close(self) -> None:
         """Cancel all timers and fail all waiters with `NotCoordinator`."""
         self.is_open = False
+        self.retries.close()
         for deadline in list(self._deadlines):
             deadline.cancel()
         while self._waiters:
             _, done = self._waiters.popleft()
             done(NotCoordinator())
         while self._calls:
-            self._calls.pop().resolve(None)
+            self._calls.popitem()[0].resolve(None)
 
 
 class ShardState(Protocol):
@@ -218,18 +241,18 @@ class ShardSet(Generic[StateT]):
         topic: str,
         services: ShardServices,
         create: Callable[[ShardLog], StateT],
-        on_takeover: Callable[[StateT], Steps[None]] | None = None,
+        on_load: Callable[[StateT], Steps[None]] | None = None,
     ) -> None:
-        """`on_takeover` runs at the end of `load`, to catch up with events that the unloaded shard missed."""
+        """`on_load` runs at the end of each load, to catch up with events that the unloaded shard missed."""
         self.topic = topic
         self.partition_count = 0
         """Zero until the topic exists. Partitions that it gains later are not used."""
         self._services = services
         self._create = create
-        self._on_takeover = on_takeover
+        self._on_load = on_load
         self._logs: dict[int, ShardLog] = {}  # loading or loaded
         self._loaded: dict[int, StateT] = {}
-        self._unreadable: set[int] = set()
+        self._unreadable: dict[int, Timer | None] = {}  # with the next attempt to load
         self._expected: set[int] = set()
 
     def open(self, partition_count: int) -> None:
@@ -246,7 +269,7 @@ class ShardSet(Generic[StateT]):
         if current is None or current.epoch < epoch:
             self.unload(partition)
             log = self._open_log(partition, epoch)
-            log.spawn(self._load(log, is_takeover=True))
+            log.spawn(self._load(log))
 
     def load_all(self, epochs: Sequence[int]) -> None:
         """Open the topic and load every shard before returning, as a single broker does. Idempotent."""
@@ -255,32 +278,56 @@ class ShardSet(Generic[StateT]):
         self.open(len(epochs))
         with _collector_paused():
             for partition, epoch in enumerate(epochs):
-                run_to_completion(self._load(self._open_log(partition, epoch), is_takeover=False))
+                run_to_completion(self._load(self._open_log(partition, epoch)))
 
     def _open_log(self, partition: int, epoch: int) -> ShardLog:
         log = ShardLog(Shard(self.topic, partition), epoch, self._services, partial(self.unload, partition))
         self._logs[partition] = log
         return log
 
-    def _load(self, log: ShardLog, *, is_takeover: bool) -> Steps[None]:
+    def _load(self, log: ShardLog, retry_seconds: float = RETRY_SECONDS) -> Steps[None]:
         partition = log.shard.partition
         state = self._create(log)
         try:
             yield from state.load()
         except (KafkaStorageError, DecodeError) as error:
-            reason = f"{log} cannot be loaded: {error}" if isinstance(error, DecodeError) else error
-            _log.error("%s. Its keys have no coordinator until it is repaired; other partitions are served", reason)
-            self.unload(partition)
-            self._unreadable.add(partition)
+            self._fail_load(log, error, retry_seconds)
             return
-        if is_takeover and self._on_takeover is not None:
-            yield from self._on_takeover(state)
+        if self._on_load is not None:
+            yield from self._on_load(state)
         log.check_open()
         self._loaded[partition] = state
+        self._forget_failure(partition)
+
+    def _fail_load(self, log: ShardLog, error: KafkaStorageError | DecodeError, retry_seconds: float) -> None:
+        """Report the outage, and try again unless the stored bytes are at fault."""
+        partition, services = log.shard.partition, self._services
+        self._discard(partition)
+
+        def load_again() -> None:
+            reopened = self._open_log(partition, log.epoch)
+            reopened.spawn(self._load(reopened, min(2 * retry_seconds, MAX_RELOAD_SECONDS)))
+
+        if isinstance(error, DecodeError) or isinstance(error.__cause__, CorruptMessage):
+            self._unreadable[partition], remedy = None, "it is repaired"
+        else:
+            timer = services.timers.call_at(services.clock.monotonic() + retry_seconds, load_again)
+            self._unreadable[partition], remedy = timer, "a retry succeeds"
+        reason = f"{log} cannot be loaded: {error}" if isinstance(error, DecodeError) else error
+        message = f"{reason}. Its keys have no coordinator until {remedy}; other partitions are served"
+        services.health.report(Problem(PROBLEM_KIND, TopicPartition(*log.shard), message, is_outage=True), _log)
+
+    def _forget_failure(self, partition: int) -> None:
+        if (timer := self._unreadable.pop(partition, None)) is not None:
+            timer.cancel()
+        self._services.health.resolve(PROBLEM_KIND, TopicPartition(self.topic, partition))
 
     def unload(self, partition: int) -> None:
         """Discard a shard, loaded or loading. Its waiting requests fail with `NotCoordinator`."""
-        self._unreadable.discard(partition)
+        self._forget_failure(partition)
+        self._discard(partition)
+
+    def _discard(self, partition: int) -> None:
         self._expected.discard(partition)
         log, state = self._logs.pop(partition, None), self._loaded.pop(partition, None)
         if log is not None:

@@ -48,7 +48,7 @@ class ShareCoordinator:
 
     def forget_deleted_topics(self) -> None:
         for shard in self.shards.loaded():
-            shard.log.spawn(shard.forget_deleted_topics())
+            shard.log.spawn_retrying(f"remove deleted topics from {shard.log}", shard.forget_deleted_topics)
 
     def _check(self, call: StateCall, stored: ShareState | None) -> ShareState:
         """Return the current state if the call may proceed."""

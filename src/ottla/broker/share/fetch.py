@@ -1,6 +1,6 @@
 """`ShareFetch`: acquires records from a session's partitions, waiting if there are none.
 
-The first partition rotates with the session epoch, so that a long backlog in one cannot starve the others. Waiting
+A partition that delivers records moves to the end of the session, so that its backlog cannot starve the others. Waiting
 fetches are served in arrival order, and only as many wake as there are records for.
 """
 
@@ -88,8 +88,7 @@ class ShareFetch:
 
     def _find_shares(self) -> Steps[None]:
         entries = list(self._session.partitions.items())
-        first = (self._session.next_epoch - 1) % max(1, len(entries))
-        for partition_id, is_new in entries[first:] + entries[:first]:
+        for partition_id, is_new in entries:
             try:
                 partition = self._resolve(partition_id)
                 if self._is_wanted:
@@ -149,6 +148,8 @@ class ShareFetch:
     def _update_session(self) -> None:
         unknown = 0
         for (topic_id, number), result in self._results.items():
+            if isinstance(result, Delivery) and result.acquired:
+                self._session.partitions.pop((topic_id, number), None)
             has_failed = self._session.partitions[topic_id, number] = isinstance(result, KafkaError)
             if has_failed:
                 topic = self._broker.image.topic_by_id(topic_id)

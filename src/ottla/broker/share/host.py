@@ -14,6 +14,7 @@ from ottla.broker.topics import Topics
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
+from ottla.health import Health
 
 
 class ShareHost(Protocol):
@@ -21,6 +22,7 @@ class ShareHost(Protocol):
     timers: Timers
     time_slices: TimeSlices
     offload: Offload
+    health: Health
     metadata: MetadataController
     topics: Topics
 

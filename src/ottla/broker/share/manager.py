@@ -69,8 +69,8 @@ class ShareManager:
         self.broker = broker
         self.settings = GroupSettings(broker.image, broker.metadata.settings)
         self._groups: dict[str, _Group] = {}
-        self._by_connection: dict[object, set[ShareSession]] = {}
-        self._by_partition: dict[Partition, set[SharePartition]] = {}
+        self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
+        self._by_partition: dict[Partition, dict[SharePartition, None]] = {}
 
     # -- sessions --
 
@@ -83,7 +83,7 @@ class ShareManager:
             raise ShareSessionLimitReached
         self._groups[group_id] = group
         session = group.sessions[member_id] = ShareSession(group, member_id, connection)
-        self._by_connection.setdefault(connection, set()).add(session)
+        self._by_connection.setdefault(connection, {})[session] = None
         self.session_count += 1
         return session
 
@@ -115,7 +115,7 @@ class ShareManager:
 
     def _remove(self, session: ShareSession) -> None:
         del session.group.sessions[session.member_id]
-        self._by_connection[session.connection].remove(session)
+        del self._by_connection[session.connection][session]
         if not self._by_connection[session.connection]:
             del self._by_connection[session.connection]
         self.session_count -= 1
@@ -129,7 +129,7 @@ class ShareManager:
             key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
             share = SharePartition(self.broker, key, partition, group.rules, lambda it: self._on_change(group, it))
             group.partitions[key[1:]] = share
-            self._by_partition.setdefault(partition, set()).add(share)
+            self._by_partition.setdefault(partition, {})[share] = None
             is_new = True
         if is_new:
             share.refresh()
@@ -167,7 +167,7 @@ class ShareManager:
             self._drop_if_unused(group, share)
         elif group.partitions.get(share.key[1:]) is share:
             del group.partitions[share.key[1:]]
-            self._by_partition[share.partition].remove(share)
+            del self._by_partition[share.partition][share]
             if not self._by_partition[share.partition]:
                 del self._by_partition[share.partition]
             self._forget_if_empty(group)

@@ -57,7 +57,8 @@ class ShareShard:
         self._entries: dict[ShareKey, _Entry] = {}
         self._record_count = 0
         self._end_offset = 0
-        self._pruning = log.deadline(lambda: log.spawn(self._prune()))
+        self._obsolete_below = 0  # until those records are deleted
+        self._pruning = log.deadline(lambda: log.spawn_retrying(f"prune {log}", self._prune))
         self._max_updates = services.settings.values.integer("share.coordinator.snapshot.update.records.per.snapshot")
 
     def load(self) -> Steps[None]:
@@ -140,15 +141,18 @@ class ShareShard:
     def _prune(self) -> Steps[None]:
         """Rewrite the log if more than half of it is obsolete."""
         yield from self.forget_deleted_topics()  # also those deleted while the shard was not loaded
-        if self._record_count <= 2 * len(self._entries):
-            return
-        first_needed, self._record_count = self._end_offset, 0
-        for key in list(self._entries):
-            if (state := self.find(key)) is not None:
-                self._snapshot(key, state)
-            yield
-        yield from self.log.wait_durable()
-        yield from self._services.delete_records(self.log.shard, first_needed)
+        if self._record_count > 2 * len(self._entries):
+            first_needed = self._end_offset
+            for key in list(self._entries):
+                if (state := self.find(key)) is not None:
+                    self._snapshot(key, state)
+                yield
+            self._record_count, self._obsolete_below = self._end_offset - first_needed, first_needed
+        if offset := self._obsolete_below:
+            yield from self.log.wait_durable()
+            yield from self._services.delete_records(self.log.shard, offset)
+            if self._obsolete_below == offset:
+                self._obsolete_below = 0
 
     def _replay(self, batch: StateBatch) -> None:
         self._record_count += len(batch.records)

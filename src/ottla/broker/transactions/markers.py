@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, PartitionErrors, Peers
@@ -12,8 +11,6 @@ from ottla.broker.runtime.waiting import Promise
 from ottla.broker.transactions.state import Status, Transaction
 from ottla.errors import InvalidProducerEpoch, UnknownTopicOrPartition, UnsupportedForMessageFormat
 from ottla.model import TxnMarker
-
-_log = logging.getLogger(__name__)
 
 FIRST_BACKOFF_MS: Final = 20
 MAX_BACKOFF_MS: Final = 1_000
@@ -27,20 +24,19 @@ def send_markers(log: ShardLog, peers: Peers, prepared: Transaction) -> Steps[No
     marker = TxnMarker(prepared.producer, prepared.status is Status.PREPARE_COMMIT, log.epoch, prepared.version)
     remaining = sorted(prepared.partitions)
     backoff_ms = FIRST_BACKOFF_MS
+    task = f"write a transaction marker of producer {prepared.producer_id}"
     while remaining:
         reply: Promise[PartitionErrors | None] = Promise()
         peers.write_txn_markers(marker, remaining, reply.resolve)
         errors = yield from log.wait(reply, PEER_TIMEOUT_MS)
         if errors is None:
+            log.retries.report(task, "a partition leader does not respond")
             continue
         remaining = [partition for partition, error in errors.items() if not isinstance(error, NEEDS_NO_MARKER)]
         if not remaining:
-            return
-        if backoff_ms < MAX_BACKOFF_MS <= 2 * backoff_ms:  # once, and not for a brief leader change
-            _log.warning(
-                "failed to write a transaction marker; retrying until it succeeds: %s",
-                errors[remaining[0]],
-                extra={"partition": str(remaining[0]), "producer_id": prepared.producer_id},
-            )
+            break
+        if backoff_ms == MAX_BACKOFF_MS:  # not for a brief leader change
+            log.retries.report(task, f"{remaining[0]}: {errors[remaining[0]]}")
         yield from log.sleep(backoff_ms)
         backoff_ms = min(2 * backoff_ms, MAX_BACKOFF_MS)
+    log.retries.resolve(task)

@@ -18,7 +18,7 @@ from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardLog
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.transactions import transitions
-from ottla.broker.transactions.markers import MAX_BACKOFF_MS, send_markers
+from ottla.broker.transactions.markers import send_markers
 from ottla.broker.transactions.state import (
     ACTIVE,
     PREPARED,
@@ -32,7 +32,12 @@ from ottla.broker.transactions.transitions import Context, ProducerIdNeeded
 from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
 from ottla.engine import StateBatch
-from ottla.errors import CoordinatorNotAvailable, KafkaError, KafkaStorageError, NotCoordinator
+from ottla.errors import (
+    CoordinatorNotAvailable,
+    InvalidProducerIdMapping,
+    KafkaError,
+    KafkaStorageError,
+)
 from ottla.protocol.primitives import DecodeError
 
 _log = logging.getLogger(__name__)
@@ -70,10 +75,14 @@ class TransactionShard:
         self.log = log
         self.transactions: dict[str, Transaction] = {}
         self._services = services
-        self._ongoing: set[str] = set()
+        self._ongoing: dict[str, float] = {}  # with monotonic deadlines, in case the wall clock is set back
         self._completing: dict[str, list[Promise[None]]] = {}  # prepared ids, with the requests that wait for them
-        self._timeout_check = log.deadline(lambda: log.spawn(self._abort_timed_out()))
-        self._expiry_check = log.deadline(lambda: log.spawn(self._expire_ids()))
+        self._timeout_check = log.deadline(
+            partial(log.spawn_retrying, f"abort timed-out transactions in {log}", self._abort_timed_out)
+        )
+        self._expiry_check = log.deadline(
+            partial(log.spawn_retrying, f"expire transactional ids in {log}", self._expire_ids)
+        )
 
     def load(self) -> Steps[None]:
         """Decode the newest record of each id, then resume its transaction."""
@@ -97,7 +106,7 @@ class TransactionShard:
 
     def open_transactions(self) -> list[Transaction]:
         """Return the transactions that are ongoing or prepared."""
-        return [self.transactions[name] for name in self._ongoing.union(self._completing) if name in self.transactions]
+        return [self.transactions[name] for name in (*self._ongoing, *self._completing) if name in self.transactions]
 
     def apply(self, transactional_id: str, transition: Transition) -> Steps[Transaction]:
         """Run a transition and return the new state once it is durable. Raises its error, or `NotCoordinator`."""
@@ -148,22 +157,21 @@ class TransactionShard:
         """Start the background work that an id's new state needs."""
         transaction = self.transactions[transactional_id]
         if transaction.status is Status.ONGOING:
-            self._ongoing.add(transactional_id)
+            self._ongoing.setdefault(transactional_id, self._services.clock.monotonic() + transaction.timeout_ms / 1000)
             self._schedule_timeout_check()
         elif transaction.status in PREPARED:
-            self._ongoing.discard(transactional_id)
+            self._ongoing.pop(transactional_id, None)
             self._completing[transactional_id] = []
             self.log.spawn(self._complete(transactional_id, transaction))
 
     def _complete(self, transactional_id: str, prepared: Transaction) -> Steps[None]:
         yield from self.log.wait_durable()
         yield from send_markers(self.log, self._services.peers, prepared)
-        while True:
-            try:
-                self._store(transactional_id, transitions.complete(prepared, self._services.clock.wall_ms()))
-                break
-            except NotCoordinator:  # a full disk may recover; `sleep` raises if the shard was unloaded
-                yield from self.log.sleep(MAX_BACKOFF_MS)
+        task = f"complete the transaction of producer {prepared.producer_id}"
+        self.log.retries.run(task, partial(self._store_completion, transactional_id, prepared))
+
+    def _store_completion(self, transactional_id: str, prepared: Transaction) -> None:
+        self._store(transactional_id, transitions.complete(prepared, self._services.clock.wall_ms()))
         for waiter in list(self._completing.pop(transactional_id)):
             waiter.resolve(None)
 
@@ -174,12 +182,23 @@ class TransactionShard:
 
     def _abort_timed_out(self) -> Steps[None]:
         self._schedule_timeout_check()
-        now_ms = self._services.clock.wall_ms()
-        timed_out = [key for key in self._ongoing if transitions.is_timed_out(self.transactions[key], now_ms)]
-        for transactional_id in sorted(timed_out):
-            _log.info("aborting a timed-out transaction", extra={"transactional_id": transactional_id})
-            yield from self._decide(transactional_id, transitions.abort_if_timed_out)
+        for transactional_id in sorted(filter(self._is_timed_out, self._ongoing)):
+            result = yield from self._decide(transactional_id, partial(self._fence_if_timed_out, transactional_id))
+            if result.status is Status.PREPARE_ABORT:
+                _log.info("aborting a timed-out transaction", extra={"transactional_id": transactional_id})
             yield
+
+    def _is_timed_out(self, transactional_id: str) -> bool:
+        deadline, clock = self._ongoing.get(transactional_id), self._services.clock
+        if deadline is None:
+            return False
+        transaction = self.transactions[transactional_id]
+        return deadline < clock.monotonic() or transitions.is_timed_out(transaction, clock.wall_ms())
+
+    def _fence_if_timed_out(self, transactional_id: str, current: Transaction | None, context: Context) -> Transaction:
+        if current is None:
+            raise InvalidProducerIdMapping
+        return transitions.fence(current, context) if self._is_timed_out(transactional_id) else current
 
     def _schedule_expiry(self) -> None:
         self._expiry_check.set(self._services.integer("transaction.remove.expired.transaction.cleanup.interval.ms"))

@@ -149,13 +149,6 @@ def is_timed_out(current: Transaction, now_ms: int) -> bool:
     return current.status is Status.ONGOING and current.started_ms + current.timeout_ms < now_ms
 
 
-def abort_if_timed_out(current: Transaction | None, context: Context) -> Transaction:
-    """Fence the producer of a transaction that has exceeded its timeout."""
-    if current is None:
-        raise InvalidProducerIdMapping
-    return fence(current, context) if is_timed_out(current, context.now_ms) else current
-
-
 def complete(prepared: Transaction, now_ms: int) -> Transaction:
     """Complete a prepared transaction whose markers are all durable."""
     status = Status.COMPLETE_COMMIT if prepared.status is Status.PREPARE_COMMIT else Status.COMPLETE_ABORT

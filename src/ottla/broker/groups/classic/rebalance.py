@@ -241,7 +241,11 @@ class ClassicProtocol:
         if group.choose_protocol() != group.protocol_name:
             self._maybe_prepare_rebalance(group, f"static member {request.group_instance_id} changed its protocols")
             return
-        self._shard.commit([group.record(group.assignments())])
+        try:
+            self._shard.commit([group.record(group.assignments())])
+        except KafkaError as error:  # a member that still awaited its response would never expire
+            member.complete_join(JoinOutcome(member_id="", error=error))
+            return
         is_leader = request.can_skip_assignment and group.is_leader(member_id)
         outcome = self._generation(group, member, is_leader=is_leader, skip_assignment=is_leader)
         if not request.can_skip_assignment:
@@ -249,6 +253,8 @@ class ClassicProtocol:
             outcome = replace(outcome, leader=old_leader or "")
 
         def respond(error: KafkaError | None) -> None:
+            if error is None:  # the session may have lapsed during the wait
+                self._start_session(group, member, member.session_timeout_ms)
             member.complete_join(outcome if error is None else JoinOutcome(member_id="", error=error))
 
         self._shard.when_durable(respond)
@@ -335,7 +341,7 @@ class ClassicProtocol:
         group.has_new_member = False
         group.begin_generation(self._now_ms())
         if group.is_empty:
-            self._store_empty(group)
+            self._shard.log.retries.run(f"store the empty group {group.group_id!r}", partial(self._store_empty, group))
             return
         for member in list(group.members.values()):
             group.pending_syncs.add(member.member_id)
@@ -348,10 +354,8 @@ class ClassicProtocol:
         group.sync_deadline.set(group.rebalance_timeout_ms)
 
     def _store_empty(self, group: ClassicGroup) -> None:
-        try:
+        if group.is_empty and self._shard.groups.get(group.group_id) is group:  # may have changed before a retry
             self._shard.commit([group.record({})])
-        except KafkaError as error:
-            _log.warning("failed to store an empty group", extra={"group": group.group_id, "error": error})
 
     # -- SyncGroup ------------------------------------------------------------------------------------------------
 

@@ -175,7 +175,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
             return
         known = [group.patterns[pattern] for pattern in patterns if pattern in group.patterns]
         last_ms = max((matched.timestamp_ms for matched in known), default=NEVER)
-        elapsed_ms = self._services.clock.wall_ms() - last_ms
+        elapsed_ms = abs(self._services.clock.wall_ms() - last_ms)  # the clock may have been set back
         has_new_topics = self._matched_versions.get(group.group_id, -1) < self.topics.new_topics_version
         is_old = elapsed_ms >= self._services.integer("group.consumer.regex.refresh.interval.ms")
         if elapsed_ms > MIN_MATCH_INTERVAL_MS and (len(known) < len(patterns) or has_new_topics or is_old):
@@ -187,13 +187,14 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         group = self.find(group_id)
         if group is None:
             return
-        self._matched_versions[group_id] = self.topics.new_topics_version
         draft = Draft(group)
         try:
             decide_patterns(draft, self.topics, self.topics.version, self._services.clock.wall_ms(), may_describe)
             self.commit(draft)
-        except KafkaError as error:
+        except KafkaError as error:  # the next heartbeat tries again
             _log.warning("failed to resolve subscription patterns", extra={"group": group_id, "error": error})
+        else:
+            self._matched_versions[group_id] = self.topics.new_topics_version
 
 
 def _group_from_records(group_id: str, records: Iterable[CoordinatorRecord]) -> ConsumerGroup:

@@ -60,7 +60,8 @@ def decide_after_removal(draft: Draft[GroupT], topics: GroupTopics) -> None:
 
 def is_assignment_due(group: ModernGroup[Any, Any], interval_ms: int, now_ms: int) -> bool:
     """Return whether the target assignment is outdated and old enough to be replaced."""
-    return group.group_epoch != group.assignment_epoch and now_ms >= group.assignment_timestamp_ms + interval_ms
+    age_ms = now_ms - group.assignment_timestamp_ms  # negative if the clock was set back
+    return group.group_epoch != group.assignment_epoch and not 0 <= age_ms < interval_ms
 
 
 def set_targets(draft: Draft[GroupT], targets: Mapping[str, object], now_ms: int) -> None:

@@ -16,7 +16,7 @@ from ottla.broker.groups.modern.group import MemberT
 from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
-from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.errors import GroupIdNotFound
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 _log = logging.getLogger(__name__)
@@ -107,14 +107,15 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         deadline.set(milliseconds)
 
     def _expire(self, group_id: str, member_id: str, name: str) -> None:
-        group = self.find(group_id)
-        if group is None or member_id not in group.members:
-            return
-        _log.info("removing timed-out member", extra={"group": group_id, "member": member_id, "timeout": name})
-        try:
-            self.remove(group, [member_id])
-        except KafkaError as error:
-            _log.warning("failed to remove a member", extra={"group": group_id, "member": member_id, "error": error})
+        def remove() -> None:
+            group, timers = self.find(group_id), self._timers.get((group_id, member_id))
+            deadline = None if timers is None else timers.deadlines.get(name)
+            is_expired = deadline is not None and not deadline.is_set  # the member may have returned before a retry
+            if is_expired and group is not None and member_id in group.members:
+                self.remove(group, [member_id])
+                _log.info("removing timed-out member", extra={"group": group_id, "member": member_id, "timeout": name})
+
+        self._shard.log.retries.run(f"remove {member_id!r} from group {group_id!r} after its {name} timeout", remove)
 
     def _start_sessions(self) -> None:
         """Give every member that was loaded a new session."""

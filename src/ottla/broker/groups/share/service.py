@@ -115,8 +115,11 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
 
         return self._offsets.exclusively(group_id, delete())
 
-    def forget_deleted_topics(self) -> Steps[None]:
-        return self._offsets.forget_deleted_topics(filter(None, map(self.find, self._shard.groups)))
+    def forget_deleted_topics(self) -> None:
+        self._shard.log.spawn_retrying(
+            f"remove deleted topics from the share groups in {self._shard.log}",
+            lambda: self._offsets.forget_deleted_topics(filter(None, map(self.find, self._shard.groups))),
+        )
 
     @contextmanager
     def _kept_empty(self, group_id: str) -> Iterator[ShareGroup]:

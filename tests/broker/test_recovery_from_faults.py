@@ -1,0 +1,136 @@
+"""The broker's background work shows in health while it fails, and resumes without a restart."""
+
+import asyncio
+
+from tests.simulation.clients.admin import Admin
+from tests.simulation.clients.client import GROUP
+from tests.simulation.clients.producers import TransactionalProducer
+from tests.simulation.clients.share import ShareGroup
+from tests.simulation.loop import DAY, HOUR, MINUTE
+from tests.simulation.model import Transaction
+from tests.simulation.scripted import simulated
+
+
+def problems(world):
+    return "\n".join(problem.message for problem in world.machine.process.server.broker.health.problems())
+
+
+async def open_transaction(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    producer, transaction = TransactionalProducer(world, "x"), Transaction()
+    await producer.retry(producer.initialize)
+    await producer.write(transaction, partition)
+    return producer, transaction
+
+
+async def share_worker(world, client, partition_count):
+    topic = await client.create("t", partition_count, {})
+    (worker,) = ShareGroup(world, "g", "t", 1).members
+    await worker.step()
+    await client.check_writes(topic.partitions * 6)
+    return worker, topic.partitions
+
+
+@simulated()
+async def test_a_share_worker_that_acknowledges_between_fetches_alternates_partitions(world, client):
+    worker, partitions = await share_worker(world, client, 2)
+    served = []
+    for _ in range(6):
+        ((partition, offsets),) = (await worker.retry(worker.acquire, partitions, 1)).items()
+        await worker.acknowledge(partition, offsets)
+        served.append(partition)
+    assert list(map(served.count, partitions)) == [3, 3]
+
+
+@simulated()
+async def test_share_state_is_pruned_once_the_disk_has_space(world, client):
+    worker, (partition,) = await share_worker(world, client, 1)
+    await worker.acknowledge(partition, (await worker.retry(worker.acquire, [partition], 10))[partition])
+    world.device.capacity_bytes = 0
+    await world.loop.leap(HOUR)
+    assert "cannot prune __share_group_state-0" in problems(world)
+    world.device.heal()
+    await asyncio.sleep(2)
+    assert world.machine.process.server.broker.partition("__share_group_state", 0).offsets().log_start_offset
+    assert "cannot prune" not in problems(world)
+
+
+@simulated()
+async def test_a_transaction_times_out_after_the_clock_is_set_back(world, client):
+    await open_transaction(world, client)
+    world.loop.step_wall_clock(-DAY)
+    await asyncio.sleep(2 * MINUTE)
+    await client.check_transactions_ended()
+
+
+@simulated()
+async def test_a_timeout_on_a_full_disk_is_reported_and_retried(world, client):
+    await open_transaction(world, client)
+    world.device.capacity_bytes = 0
+    await asyncio.sleep(2 * MINUTE)
+    assert "cannot abort timed-out transactions" in problems(world)
+    world.device.heal()
+    await asyncio.sleep(5)
+    await client.check_transactions_ended()
+    assert "cannot abort" not in problems(world)
+
+
+@simulated()
+async def test_a_marker_that_cannot_be_written_is_reported(world, client):
+    producer, transaction = await open_transaction(world, client)
+    ending = asyncio.create_task(producer.end(transaction, commit=True))
+    written_bytes = world.device.written_bytes
+    while world.device.written_bytes == written_bytes:  # until the prepare record is appended
+        await asyncio.sleep(0)
+    world.device.capacity_bytes = 0
+    await asyncio.sleep(5)
+    assert "cannot write a transaction marker of producer 0, retrying: t-0" in problems(world)
+    world.device.heal()
+    await asyncio.gather(ending, asyncio.sleep(5))
+    await client.check_records()
+    assert "marker" not in problems(world)
+
+
+@simulated()
+async def test_a_coordinator_first_used_without_descriptors_recovers(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    world.device.max_open_files = 0
+    finding = asyncio.create_task(client.retry(client.find_coordinator, GROUP, "g"))
+    await asyncio.sleep(5)
+    world.device.heal()
+    await finding
+    await client.must(client.commit_offset, "g", partition)
+    await world.eventually(client.check_health)
+
+
+@simulated()
+async def test_a_failing_metadata_snapshot_is_reported(world, client):
+    await client.create("t", 1, {})
+    world.device.capacity_bytes = 0
+    await world.loop.leap(HOUR)
+    assert "snapshot cannot be written" in problems(world)
+    world.device.heal()
+    await world.loop.leap(HOUR)
+    assert "snapshot cannot be written" not in problems(world)
+
+
+@simulated()
+async def test_topic_already_exists_is_returned_only_once_the_topic_is_durable(world, client):
+    first = asyncio.create_task(Admin(world, "first").create("t", 1, {}))
+    await asyncio.sleep(0)
+    await client.create("t", 1, {})
+    quorum = world.machine.process.server.broker.metadata.quorum
+    assert quorum.high_watermark == quorum.log_end_offset
+    await first
+
+
+@simulated({"log.dirs": "/data,/more"})
+async def test_the_directory_of_a_moved_log_is_recorded_once_the_disk_works(world, client):
+    await client.create("t", 1, {})
+    broker, directory_id = world.machine.process.server.broker, b"d" * 16
+    world.device.reserved.clear()
+    world.device.capacity_bytes = 0
+    broker._note_moved(broker.partition("t", 0).topic_partition, directory_id)
+    world.device.heal()
+    await asyncio.sleep(5)
+    assert broker.image.topic("t").partitions[0].directories == (directory_id,)
