@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Self
 
 from ottla.config.listeners import Listener
-from ottla.console.embedded.link import Calls, ConsoleTarget
+from ottla.console.embedded.link import Calls, ConsoleTarget, ListenerTarget
 from ottla.console.embedded.supervisor import supervise
 from ottla.console.listening import CannotListen, is_loopback, listen, reachable_host, url_of
 from ottla.server import Server, StartError
@@ -30,7 +31,6 @@ class HttpPort:
         except CannotListen as error:
             raise StartError(str(error)) from None
         self._target: asyncio.Future[ConsoleTarget | str] = asyncio.get_running_loop().create_future()
-        self._tls: ServerTls | None = None
 
     async def __aenter__(self) -> Self:
         calls: Calls = {
@@ -61,19 +61,44 @@ class HttpPort:
         return f"ottla metrics on {url_of(self._socket)}/metrics"
 
     def _choose_target(self) -> ConsoleTarget | str:
-        """Return the console's listener, or why there is no console. SASL is preferred, so that people log in."""
+        """Return the console's listeners, or why there is no console. SASL is preferred, so that people log in."""
         if self._options.console == "off":
             return "The console is turned off (--console off)."
         usable = [listener for listener in self._server.config.listeners if self._is_usable(listener)]
         if not usable:
             return "The console needs a Kafka listener that does not require client certificates; use `ottla console`."
-        listener = max(usable, key=lambda listener: listener.uses_sasl)
-        if not (listener.uses_sasl or is_loopback(self._socket) or self._options.console_allow_anonymous):
+        is_read_only = self._options.console == "read-only" or self._options.read_only is not None
+        if logins := self._logins([listener for listener in usable if listener.uses_sasl]):
+            return ConsoleTarget(logins, is_read_only, self._options.console_allow_host)
+        if any(one.uses_sasl for one in self._server.config.listeners) and not self._options.console_allow_anonymous:
+            return (
+                "The console is disabled: every SASL listener requires client certificates, so nobody could log in. "
+                "Run `ottla console --login` with a certificate, or pass --console-allow-anonymous."
+            )
+        if not (is_loopback(self._socket) or self._options.console_allow_anonymous):
             return (
                 "The console is disabled: --http is not a loopback address and no listener offers a login. "
                 "Add a SASL listener, or pass --console-allow-anonymous."
             )
-        return self._describe(listener)
+        return ConsoleTarget([self._describe(usable[0], ())], is_read_only, self._options.console_allow_host)
+
+    def _logins(self, listeners: Sequence[Listener]) -> list[ListenerTarget]:
+        """Unsigned tokens let anyone in, so they are offered only if there is no other way to log in."""
+        config = self._server.config
+        internal = (config.text("inter.broker.listener.name") or "").upper()
+        ordered = sorted(listeners, key=lambda listener: listener.name == internal)
+        verified = [self._describe(one, names) for one in ordered if (names := self._verifying_mechanisms(one))]
+        return verified or [self._describe(one, ["OAUTHBEARER"]) for one in ordered]
+
+    def _verifying_mechanisms(self, listener: Listener) -> list[str]:
+        from ottla.security.sasl.server import checks_signatures
+
+        config = self._server.broker.config.for_listener(listener.name)
+        return [
+            name
+            for name in config.items("sasl.enabled.mechanisms")
+            if name != "OAUTHBEARER" or checks_signatures(config.for_listener(listener.name, name))
+        ]
 
     def _is_usable(self, listener: Listener) -> bool:
         tls = self._tls_of(listener)
@@ -83,7 +108,7 @@ class HttpPort:
         secure = self._server.secure_listeners
         return secure.tls[listener.name].tls if secure is not None and listener.uses_tls else None
 
-    def _describe(self, listener: Listener) -> ConsoleTarget:
+    def _describe(self, listener: Listener, mechanisms: Sequence[str]) -> ListenerTarget:
         membership, config = self._server.broker.membership, self._server.config.for_listener(listener.name)
         port = next(bound.port for bound in self._server.listeners if bound.name == listener.name)
         bound = (reachable_host(listener.host), port)
@@ -91,14 +116,12 @@ class HttpPort:
         trust = {name: value.strip() for name, value in config.raw.items() if name.startswith("ssl.truststore.")}
         if not config.is_clustered:  # the only peer is this process's own socket
             trust = {"ssl.endpoint.identification.algorithm": "none"}
-        self._tls = self._tls_of(listener)
-        return ConsoleTarget(
+        return ListenerTarget(
+            name=listener.name,
             advertised=next(own, bound),
             bound=bound,
-            mechanisms=config.items("sasl.enabled.mechanisms") if listener.uses_sasl else (),
+            mechanisms=mechanisms,
             trust=trust if listener.uses_tls else None,
-            is_read_only=self._options.console == "read-only" or self._options.read_only is not None,
-            allowed_hosts=self._options.console_allow_host,
         )
 
     async def _readiness(self) -> list[str]:
@@ -116,9 +139,10 @@ class HttpPort:
             for client in self._server.metrics.clients.snapshot()
         ]
 
-    async def _certificate(self) -> bytes:
+    async def _certificate(self, listener: str) -> bytes:
         from cryptography.hazmat.primitives.serialization import Encoding
 
-        assert self._tls is not None
-        await asyncio.to_thread(self._tls.context)  # reloads a renewed certificate
-        return self._tls.certificate.public_bytes(Encoding.DER)
+        assert self._server.secure_listeners is not None
+        tls = self._server.secure_listeners.tls[listener].tls
+        await asyncio.to_thread(tls.context)  # reloads a renewed certificate
+        return tls.certificate.public_bytes(Encoding.DER)

@@ -105,6 +105,10 @@ class Console:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 if visit.is_post:
                     await _accept_form(visit)
+                if page is not login.log_out:
+                    await self._sessions.verify(
+                        session, is_refresh="x-refresh" in request.headers and not visit.is_post
+                    )
                 return await page(visit)
         except ClientDisconnect:
             return Response(status_code=400)

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
+from ottla.client.admin.rules import UnsafeChange
 from ottla.protocol.primitives import EncodeError
 from ottla.times import InvalidTime
 
@@ -19,7 +20,7 @@ class Rejected(Exception):
         self.status = status
 
 
-EXPECTED: Final = (errors.KafkaError, Rejected, ResetRefused, InvalidTime, EncodeError, TimeoutError)
+EXPECTED: Final = (errors.KafkaError, Rejected, ResetRefused, UnsafeChange, InvalidTime, EncodeError, TimeoutError)
 _MISSING: Final = (errors.UnknownTopicOrPartition, errors.GroupIdNotFound, errors.TransactionalIdNotFound)
 _TITLES: Final = {403: "Not allowed", 404: "Not found"}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
@@ -15,6 +15,14 @@ CLIENT_DEFAULTS: Final = ClusterSettings(
     allow_auto_create_topics=False,
 )
 MECHANISMS: Final = ("SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN", "OAUTHBEARER")
+
+
+class LoginListener(NamedTuple):
+    """A listener that can check a visitor's credentials."""
+
+    bootstrap: str
+    cluster: ClusterSettings
+    mechanisms: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +36,7 @@ class ConsoleSettings:
         is_read_only: Refuse every change.
         allowed_hosts: Accepted Host names besides localhost and IP addresses.
         list_clients: Returns the broker's connections, if the console belongs to a broker.
+        listeners: Where logins are tried, in this order. By default only at `bootstrap`.
     """
 
     bootstrap: str
@@ -36,3 +45,4 @@ class ConsoleSettings:
     is_read_only: bool = False
     allowed_hosts: Sequence[str] = ()
     list_clients: Callable[[], Awaitable[list[Mapping[str, Any]]]] | None = None
+    listeners: Sequence[LoginListener] = ()

@@ -10,8 +10,8 @@ from typing import Final
 
 from ottla.errors import InvalidTopicException
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
+from ottla.model import SHARE_GROUP_STATE_TOPIC as SHARE_GROUP_STATE_TOPIC
 
-SHARE_GROUP_STATE_TOPIC: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 
 MAX_NAME_LENGTH: Final = 249

@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import IntEnum
 from functools import wraps
-from ipaddress import ip_network
 from typing import Any, Final, NamedTuple
 
 import click
@@ -35,10 +34,13 @@ from ottla.cli.common.output import (
     run,
     warn,
 )
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
+from ottla.client.admin.rules import check_acls, parse_principal
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
+from ottla.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 
 SUPER_USERS: Final = "super.users"
 ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
@@ -65,16 +67,12 @@ _NAMED_TYPES: Final = (
 def _principal(name: str) -> str:
     if not name:
         raise click.BadParameter("the principal must not be empty")
-    return name if ":" in name else f"User:{name}"
+    return parse_principal(name)
 
 
 def _check_host(ctx: click.Context, parameter: click.Parameter, host: str | None) -> str | None:
-    """Brokers accept a host name but never match it, which would make a denial ineffective."""
-    if host is not None and host != WILDCARD:
-        try:
-            ip_network(host, strict=False)
-        except ValueError:
-            raise click.BadParameter(f"{host!r} is not an IP address or a CIDR range") from None
+    if host is not None and (problem := host_problem(host)):
+        raise click.BadParameter(problem)
     return host
 
 
@@ -118,7 +116,7 @@ def _filter_options(command: Command) -> Command:
         **values: Any,
     ) -> None:
         base = AclFilter(
-            principal=None if principal is None else _principal(principal),
+            principal=principal if principal is None or ":" in principal else _principal(principal),
             pattern=Pattern[pattern or "ANY"],
             permission=Permission[permission or "ANY"],
             host=host,
@@ -152,7 +150,8 @@ def acls() -> None:
 @_resource_options
 @click.option("--prefixed", is_flag=True, help="Treat the names as prefixes.")
 @click.option("--deny", is_flag=True, help="Deny instead of allowing. A denial overrides every other ACL.")
-@click.option("--host", default=WILDCARD, callback=_check_host, help="Only from this IP address or CIDR range.")
+@click.option("--host", default=WILDCARD, help="Only from this IP address or CIDR range.")
+@force_option
 @json_option
 @bootstrap_option
 def add(
@@ -162,15 +161,16 @@ def add(
     prefixed: bool,
     deny: bool,
     host: str,
+    force: bool,
     as_json: bool,
     bootstrap: str,
 ) -> None:
-    """Allow or deny each OPERATION on each resource. The name `*` covers all resources of a type."""
+    """Allow or deny each OPERATION on each resource. The name `*` covers all resources of a type.
+
+    A denial that could never match is refused, and such a grant causes a warning.
+    """
     if not resources:
         raise click.UsageError("name a resource, for example with --topic, --group or --cluster")
-    for _, name in resources:
-        if name.endswith(WILDCARD) and (prefixed or name != WILDCARD):
-            warn(f"the * in {name!r} is not a wildcard; use --prefixed without it, or * alone")
     pattern = Pattern.PREFIXED if prefixed else Pattern.LITERAL
     permission = Permission.DENY if deny else Permission.ALLOW
     new = [
@@ -178,6 +178,8 @@ def add(
         for kind, name in resources
         for word in operations
     ]
+    with unless_forced(force):
+        check_acls(new)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
@@ -194,7 +196,11 @@ def list_(filters: Sequence[AclFilter], as_json: bool, bootstrap: str) -> None:
     """List all ACLs, or those that match."""
 
     async def work() -> int:
-        rows = [_fields(acl) for acl in await _find(filters, bootstrap)]
+        found = await _find(filters, bootstrap)
+        for acl in found:
+            if acl.permission is Permission.DENY and (problem := next(acl_problems(acl), None)):
+                warn(f"{_sentence(acl)} never matches: {problem}")
+        rows = [_fields(acl) for acl in found]
         if as_json:
             print_json(rows)
         else:
@@ -249,6 +255,8 @@ def explain(principal: str, operation: str, resources: Named, host: str | None, 
     if _OPERATIONS[operation] is Operation.ALL or "/" in (host or ""):
         raise click.UsageError("explain takes a single operation and a single IP address")
     principal = _principal(principal)
+    if problem := principal_problem(principal) or name_problem(Acl(principal, Operation.ALL, *resources[0])):
+        warn(problem)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
@@ -299,7 +307,11 @@ async def _authorizer_settings(admin: Admin) -> dict[str, str]:
 
 async def _find(filters: Sequence[AclFilter], bootstrap: str) -> list[Acl]:
     async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-        return sorted({acl for one in filters for acl in await admin.acls.describe(one)})
+        found = {acl for one in filters for acl in await admin.acls.describe(one)}
+        # The literal text comes first, so that an ACL stored without the type can be deleted on its own.
+        if not found and (typed := filters[0].principal) and (principal := parse_principal(typed)) != typed:
+            found = {acl for one in filters for acl in await admin.acls.describe(one._replace(principal=principal))}
+        return sorted(found)
 
 
 def _fields(acl: Acl) -> dict[str, str]:

@@ -18,8 +18,10 @@ from ottla.cli.common.output import (
     report_changes,
     run,
 )
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from ottla.client.admin.rules import check_topic_settings
 from ottla.errors import KafkaError
 
 ALL_BROKERS: Final = "default"
@@ -129,22 +131,24 @@ def _value_text(entry: ConfigEntry) -> str | None:
 @click.argument("kind", type=_KIND)
 @click.argument("name")
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE...")
+@force_option
 @json_option
 @bootstrap_option
-def set_(kind: str, name: str, settings: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Change the given settings and keep all others."""
-    _alter(bootstrap, resource_of(kind, name), parse_settings(settings), as_json=as_json)
+    _alter(bootstrap, resource_of(kind, name), parse_settings(settings), force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs unset topic orders retention.ms"))
 @click.argument("kind", type=_KIND)
 @click.argument("name")
 @click.argument("keys", nargs=-1, required=True, metavar="KEY...")
+@force_option
 @json_option
 @bootstrap_option
-def unset(kind: str, name: str, keys: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def unset(kind: str, name: str, keys: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Reset settings to their defaults."""
-    _alter(bootstrap, resource_of(kind, name), dict.fromkeys(keys), as_json=as_json)
+    _alter(bootstrap, resource_of(kind, name), dict.fromkeys(keys), force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs explain retention.ms", "ottla configs explain 'log.cleaner.*' --json"))
@@ -171,7 +175,13 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
     run(work())
 
 
-def _alter(bootstrap: str, resource: ConfigResource, changes: Mapping[str, str | None], *, as_json: bool) -> None:
+def _alter(
+    bootstrap: str, resource: ConfigResource, changes: Mapping[str, str | None], *, force: bool, as_json: bool
+) -> None:
+    if resource.type is ResourceType.TOPIC:
+        with unless_forced(force):
+            check_topic_settings(resource.name, changes)
+
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])

@@ -11,10 +11,11 @@ from typing import Any, Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_settings
-from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run
+from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
 from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
+from ottla.security.acl_checks import user_problem
 
 _ENTITY_TYPES: Final = {"user": "user", "client_id": "client id", "ip": "IP address"}
 
@@ -64,6 +65,8 @@ def quotas() -> None:
 @bootstrap_option
 def set_(settings: Sequence[str], entity: QuotaEntity, as_json: bool, bootstrap: str) -> None:
     """Set the given quotas and keep all others."""
+    if entity.user is not None and (problem := user_problem(entity.user)):
+        warn(f"the quota may apply to nobody: {problem}")
     _alter(entity, {key: _parse_value(key, text) for key, text in parse_settings(settings).items()}, as_json, bootstrap)
 
 

@@ -31,8 +31,10 @@ from ottla.cli.common.output import (
     run,
     say,
 )
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
 from ottla.client.list_offsets import OffsetAndTimestamp
 from ottla.client.metadata import TopicInfo
 from ottla.clock import SystemClock
@@ -75,6 +77,7 @@ def _admin(bootstrap: str) -> Admin:
 )
 @click.option("--if-not-exists", is_flag=True, help="Succeed if the topic already exists.")
 @click.option("--validate-only", is_flag=True, help="Validate the request without creating anything.")
+@force_option
 @json_option
 @topic_config_options
 def create(
@@ -84,11 +87,15 @@ def create(
     configs: tuple[str, ...],
     if_not_exists: bool,
     validate_only: bool,
+    force: bool,
     as_json: bool,
     bootstrap: str,
 ) -> None:
     """Create topics."""
     settings = parse_settings(configs)
+    with unless_forced(force):
+        for name in names:
+            check_new_topic(name, settings)
     wanted = [
         NewTopic(name, partitions or BROKER_DEFAULT, replication_factor or BROKER_DEFAULT, settings) for name in names
     ]
@@ -272,13 +279,18 @@ def _replication(topic: TopicInfo) -> int:
 )
 @click.argument("name")
 @click.option("-u", "--unset", multiple=True, metavar="KEY", help="Reset a setting to its default.")
+@force_option
 @json_option
 @topic_config_options
-def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def alter(
+    name: str, configs: tuple[str, ...], unset: tuple[str, ...], force: bool, as_json: bool, bootstrap: str
+) -> None:
     """Change settings of a topic."""
     changes: dict[str, str | None] = {**parse_settings(configs), **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
+    with unless_forced(force):
+        check_topic_settings(name, changes)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -293,10 +305,13 @@ def alter(name: str, configs: tuple[str, ...], unset: tuple[str, ...], as_json: 
 @topics.command(epilog=examples("ottla topics grow orders 6"))
 @click.argument("name")
 @click.argument("partitions", type=click.IntRange(1, MAX_PARTITIONS))
+@force_option
 @json_option
 @bootstrap_option
-def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:
+def grow(name: str, partitions: int, force: bool, as_json: bool, bootstrap: str) -> None:
     """Increase the partition count of NAME to PARTITIONS."""
+    with unless_forced(force):
+        check_not_internal(name, "growing")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -308,10 +323,14 @@ def grow(name: str, partitions: int, as_json: bool, bootstrap: str) -> None:
 
 @topics.command(epilog=examples("ottla topics delete refunds"))
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@force_option
 @json_option
 @bootstrap_option
-def delete(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Delete topics and all their records."""
+    with unless_forced(force):
+        for name in names:
+            check_not_internal(name, "deleting")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:

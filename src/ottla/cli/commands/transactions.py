@@ -9,8 +9,9 @@ import click
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, format_time, json_option
 from ottla.cli.common.output import DONE, failed_rows, print_json, print_table, report_changes, run
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.rules import abort_transaction
 from ottla.client.admin.transactions import TransactionDescription
-from ottla.errors import InvalidTxnState, KafkaError
+from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 
 STATES: Final = (
@@ -128,7 +129,7 @@ def abort(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
                 if name is not None:
-                    await _fence(admin, name, force=force)
+                    await abort_transaction(admin, name, force=force)
                 elif topic is not None and partition is not None and start_offset is not None:
                     await admin.transactions.abort(TopicPartition(topic, partition), start_offset)
             except KafkaError as error:
@@ -137,10 +138,3 @@ def abort(
         return report_changes({subject: failure}, "fenced" if name and force else "aborted", as_json=as_json)
 
     run(work())
-
-
-async def _fence(admin: Admin, name: str, *, force: bool) -> None:
-    found = await admin.transactions.describe(name)  # fencing a misspelled id would register it
-    if found.state != "Ongoing" and not force:
-        raise InvalidTxnState(f"{name} has no open transaction (state {found.state}); --force fences its producer")
-    await admin.transactions.fence(name)

@@ -9,13 +9,12 @@ from typing import BinaryIO, Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run
+from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run, warn
+from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.controller import only
+from ottla.client.admin.rules import MAX_PASSWORD_BYTES, UnsafeChange, check_password, check_user_name
 from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
 from ottla.errors import KafkaError
-
-MAX_PASSWORD_BYTES: Final = 4096
 
 _MECHANISMS: Final = {"SCRAM-SHA-256": ScramMechanism.SHA_256, "SCRAM-SHA-512": ScramMechanism.SHA_512}
 _NAMES: Final = {mechanism: name for name, mechanism in _MECHANISMS.items()}
@@ -43,10 +42,17 @@ def users() -> None:
     show_default=True,
     help="PBKDF2 iterations.",
 )
+@force_option
 @json_option
 @bootstrap_option
 def set_(
-    name: str, password_file: BinaryIO | None, mechanism: str | None, iterations: int, as_json: bool, bootstrap: str
+    name: str,
+    password_file: BinaryIO | None,
+    mechanism: str | None,
+    iterations: int,
+    force: bool,
+    as_json: bool,
+    bootstrap: str,
 ) -> None:
     """Create a user or change its password.
 
@@ -54,27 +60,42 @@ def set_(
     list. Only a salted hash is sent.
     """
     password = _read_password(password_file)
+    try:
+        check_password(password)
+    except UnsafeChange as error:
+        raise click.UsageError(str(error)) from None
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
-            for one in [mechanism] if mechanism else _MECHANISMS:
-                await admin.users.set_scram_password(name, password, _MECHANISMS[one], iterations)
+            with unless_forced(force):
+                await check_user_name(admin, name)
+            if mechanism is None:
+                await admin.users.set_password(name, password, iterations)
+            else:
+                await _set_one(admin, name, password, _MECHANISMS[mechanism], iterations)
         return report_changes({name: None}, "has a new password", as_json=as_json)
 
     run(work())
 
 
+async def _set_one(admin: Admin, name: str, password: str, mechanism: ScramMechanism, iterations: int) -> None:
+    before = (await admin.users.scram_credentials([name])).get(name, [])
+    await admin.users.set_scram_password(name, password, mechanism, iterations)
+    for other in () if isinstance(before, KafkaError) else before:
+        if other.mechanism is not mechanism:
+            warn(f"the {_NAMES[other.mechanism]} password of {name} stays valid; omit --mechanism to change both")
+
+
 def _read_password(file: BinaryIO | None) -> str:
+    """Return an empty string for input that is too long or not text."""
     if file is None and sys.stdin.isatty():
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
     data = (file or sys.stdin.buffer).read(MAX_PASSWORD_BYTES + 1)
+    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
     try:
-        password = data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig").rstrip("\r\n")
+        return data.decode(encoding).rstrip("\r\n") if len(data) <= MAX_PASSWORD_BYTES else ""
     except UnicodeDecodeError:
-        password = ""
-    if not password or len(data) > MAX_PASSWORD_BYTES or not set(password).isdisjoint("\0\r\n"):
-        raise click.UsageError(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
-    return password
+        return ""
 
 
 @users.command("list", epilog=examples("ottla users list"))
@@ -121,9 +142,10 @@ def delete(names: Sequence[str], mechanism: str | None, as_json: bool, bootstrap
 
 async def _delete(admin: Admin, name: str, mechanism: str | None) -> KafkaError | None:
     try:
-        existing = [credential.mechanism for credential in only(await admin.users.scram_credentials([name]))]
-        for one in [_MECHANISMS[mechanism]] if mechanism else existing:
-            await admin.users.remove_scram_password(name, one)
+        if mechanism is None:
+            await admin.users.delete(name)
+        else:
+            await admin.users.remove_scram_password(name, _MECHANISMS[mechanism])
     except KafkaError as error:
         return error
     return None

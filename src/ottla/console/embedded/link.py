@@ -18,13 +18,20 @@ Calls = Mapping[str, Callable[..., Awaitable[object]]]
 _log = logging.getLogger(__name__)
 
 
-class ConsoleTarget(NamedTuple):
-    """The listener that the console connects to, and the console's options. `trust` is None without TLS."""
+class ListenerTarget(NamedTuple):
+    """A listener that the console connects to. `trust` is None without TLS."""
 
+    name: str
     advertised: tuple[str, int]
     bound: tuple[str, int]
     mechanisms: Sequence[str]
     trust: Mapping[str, str] | None
+
+
+class ConsoleTarget(NamedTuple):
+    """The console's listeners, in order of preference, and its options."""
+
+    listeners: Sequence[ListenerTarget]
     is_read_only: bool
     allowed_hosts: Sequence[str]
 

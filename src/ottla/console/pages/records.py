@@ -84,7 +84,7 @@ def _search(visit: Visit) -> Search:
     return Search(
         PAGE_ROWS,
         is_newest_first=visit.text("from", "newest") == "newest",
-        text=visit.text("q").casefold(),
+        text=visit.text("q"),
         field=visit.text("in"),
         isolation=IsolationLevel.READ_COMMITTED if visit.text("committed") else IsolationLevel.READ_UNCOMMITTED,
     )
@@ -183,7 +183,7 @@ async def produce(visit: Visit) -> Response:
         partition = visit.integer("partition", 0, len(topic.partitions) - 1)
         headers = [(name, text.encode()) for name, text in parse_pairs("Headers", visit.text("headers"))]
         cluster = visit.admin.cluster.settings
-        async with Producer(visit.settings.bootstrap, settings=PRODUCER, cluster=cluster) as producer:
+        async with Producer(visit.session.bootstrap, settings=PRODUCER, cluster=cluster) as producer:
             written = await producer.send_and_wait(topic.name, value, key=key, partition=partition, headers=headers)
         return visit.redirect(back, f"Produced to partition {written.partition} at offset {written.offset}.")
 

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from starlette.responses import Response
 
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.client.admin.controller import only
-from ottla.client.admin.users import ScramMechanism
+from ottla.client.admin.rules import check_acls, check_password, check_user_name, parse_principal
 from ottla.console.forms import Field, Form, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
 from ottla.errors import KafkaError, SecurityDisabled
-
-MECHANISMS: Final = {"SCRAM-SHA-512": ScramMechanism.SHA_512, "SCRAM-SHA-256": ScramMechanism.SHA_256}
+from ottla.security.acl_checks import acl_problems
 
 E = TypeVar("E", bound=IntEnum)
 
@@ -29,14 +28,15 @@ async def users(visit: Visit) -> Response:
 
 async def set_user(visit: Visit) -> Response:
     async def submit() -> Response:
-        name, mechanism = visit.text("name"), visit.text("mechanism")
-        await visit.admin.users.set_scram_password(name, visit.text("password"), MECHANISMS[mechanism])
-        return visit.redirect("/users", f"Saved the {mechanism} password of {name}.")
+        name, password = visit.text("name"), visit.text("password")
+        check_password(password)
+        await check_user_name(visit.admin, name)
+        await visit.admin.users.set_password(name, password)
+        return visit.redirect("/users", f"Saved the password of {name}.")
 
     fields = [
         Field("name", "User name", value=visit.text("name"), is_required=True),
-        Field("password", "Password", "password", is_required=True),
-        Field("mechanism", "Mechanism", choices=list(MECHANISMS), hint="Replaces the user's password for this one."),
+        Field("password", "Password", "password", hint="For SCRAM-SHA-256 and SCRAM-SHA-512.", is_required=True),
     ]
     return await run_form(visit, Form("Save user", "/users", fields), submit)
 
@@ -45,11 +45,10 @@ async def delete_user(visit: Visit) -> Response:
     name = visit.text("name")
 
     async def submit() -> Response:
-        for credential in only(await visit.admin.users.scram_credentials([name])):
-            await visit.admin.users.remove_scram_password(name, credential.mechanism)
+        await visit.admin.users.delete(name)
         return visit.redirect("/users", f"Deleted user {name}.")
 
-    warning = "The user can no longer log in. Open connections and the user's ACLs remain."
+    warning = "The user can no longer log in or use the console. Open client connections and the user's ACLs remain."
     return await run_form(visit, Form("Delete user", "/users", (), name, warning), submit)
 
 
@@ -58,13 +57,18 @@ async def acls(visit: Visit) -> Response:
         rows = search(visit, sorted(await visit.admin.acls.describe()), _describe)
     except SecurityDisabled:
         return visit.render("acls.html", table=None)
-    return visit.render("acls.html", table=paginate(visit, rows, "principal", "name"))
+    return visit.render("acls.html", table=paginate(visit, rows, "principal", "name"), problems=acl_problems)
 
 
 async def create_acl(visit: Visit) -> Response:
     async def submit() -> Response:
-        only(await visit.admin.acls.create([_parse_acl(visit)]))
-        return visit.redirect("/acls", "Created the ACL.")
+        acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
+        check_acls([acl])
+        only(await visit.admin.acls.create([acl]))
+        problem = next(acl_problems(acl), None)
+        return visit.redirect(
+            "/acls", f"Created the ACL, but it may never match: {problem}." if problem else "Created the ACL."
+        )
 
     fields = [
         Field("principal", "Principal", hint="For example User:alice, or User:* for everyone.", is_required=True),
@@ -73,7 +77,7 @@ async def create_acl(visit: Visit) -> Response:
         Field("resource", "Resource type", choices=_choices(Resource)),
         Field("name", "Resource name", hint=f"* matches all. The cluster is named {CLUSTER_NAME}.", is_required=True),
         Field("pattern", "Pattern", choices=_choices(Pattern)),
-        Field("host", "Host", value=WILDCARD, is_required=True),
+        Field("host", "Host", value=WILDCARD, hint="An IP address, a CIDR range, or * for all.", is_required=True),
     ]
     return await run_form(visit, Form("Create ACL", "/acls", fields), submit)
 

@@ -15,6 +15,7 @@ from starlette.responses import Response
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
+from ottla.client.admin.rules import check_new_topic, check_not_internal, check_topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
@@ -105,6 +106,7 @@ async def edit_setting(visit: Visit) -> Response:
 
     async def submit() -> Response:
         value = None if visit.form.get("reset") else visit.text("value").strip()
+        check_topic_settings(topic, {name: value})
         only(await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}}))
         return await _changed(visit, back, f"Saved {name}.")
 
@@ -119,11 +121,13 @@ async def edit_setting(visit: Visit) -> Response:
 async def create(visit: Visit) -> Response:
     async def submit() -> Response:
         name = visit.text("name").strip()
+        configs = {key: value.strip() for key, value in parse_pairs("Settings", visit.text("settings"))}
+        check_new_topic(name, configs)
         await visit.admin.create_topic(
             name,
             partitions=visit.integer("partitions", 1) or BROKER_DEFAULT,
             replication_factor=visit.integer("replicas", 1, MAX_REPLICAS) or BROKER_DEFAULT,
-            configs={key: value.strip() for key, value in parse_pairs("Settings", visit.text("settings"))},
+            configs=configs,
         )
         with suppress(KafkaError):
             await visit.admin.cluster.topic(name)  # waits until the broker knows it
@@ -139,6 +143,7 @@ async def create(visit: Visit) -> Response:
 
 
 async def grow(visit: Visit) -> Response:
+    check_not_internal(visit.text("topic"), "growing")
     topic = await visit.admin.describe_topic(visit.text("topic"))
     back = url(f"/topics/{topic.name}/partitions")
 
@@ -153,6 +158,7 @@ async def grow(visit: Visit) -> Response:
 
 async def delete(visit: Visit) -> Response:
     name = visit.text("topic")
+    check_not_internal(name, "deleting")
 
     async def submit() -> Response:
         if visit.form.get("confirm", "").strip() != name:

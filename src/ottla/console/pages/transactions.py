@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Final
 
 from starlette.responses import Response
 
+from ottla.client.admin.rules import ONGOING, abort_transaction
 from ottla.client.admin.transactions import TransactionDescription
 from ottla.console.forms import Form, run_form
-from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
-from ottla.console.visit import Visit
+from ottla.console.visit import INT64_MAX, Visit, parse_integer
 from ottla.errors import TransactionalIdNotFound
-
-ONGOING: Final = "Ongoing"
 
 
 async def index(visit: Visit) -> Response:
@@ -34,10 +31,7 @@ async def abort(visit: Visit) -> Response:
     name = visit.text("id")
 
     async def submit() -> Response:
-        current = await visit.admin.transactions.describe(name)
-        if current.state != ONGOING or visit.text("started") != str(current.start_time_ms):
-            raise Rejected("This transaction has already ended. Nothing was aborted.")
-        await visit.admin.transactions.fence(name)
+        await abort_transaction(visit.admin, name, parse_integer("started", visit.text("started"), 0, INT64_MAX))
         return visit.redirect("/transactions", f"Aborted the transaction of {name}.")
 
     warning = "Its records are discarded, and its producer is fenced and must be restarted."

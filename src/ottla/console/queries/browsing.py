@@ -10,11 +10,13 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.console.formats import Content, preview
 from ottla.console.queries.fetching import Ranges, read_ranges
+from ottla.console.queries.matching import TextFilter
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 
@@ -23,9 +25,9 @@ WINDOW_GROWTH: Final = 3
 MAX_BUFFERED_ROWS: Final = 10_000
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Search:
-    """What to find. `text` is case-folded, and `field` is "key", "value", "headers" or "" for all."""
+    """What to find. `field` is "key", "value", "headers" or "" for all."""
 
     limit: int
     is_newest_first: bool = True
@@ -34,13 +36,17 @@ class Search:
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
 
+    @cached_property
+    def _filter(self) -> TextFilter:
+        return TextFilter(self.text)
+
     def matches(self, record: Record) -> bool:
         if not self.text:
             return True
         parts = [getattr(record, name) for name in ("key", "value") if self.field in ("", name)]
         if self.field in ("", "headers"):
             parts += [name.encode(errors="replace") + b"=" + (value or b"") for name, value in record.headers]
-        return any(self.text in part.decode(errors="replace").casefold() for part in parts if part)
+        return any(self._filter.matches(part) for part in parts if part)
 
 
 class RecordRow(NamedTuple):

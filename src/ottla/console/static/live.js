@@ -4,6 +4,7 @@ const MAX_TAIL_ROWS = 500;
 const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
 
 const find = (selector) => document.querySelector(selector);
+const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .tabs, pre")];
 
 async function load(url) {
   const options = { headers: { "X-Refresh": "1" }, signal: AbortSignal.timeout(35_000) };
@@ -40,7 +41,9 @@ async function refresh() {
   const href = document.activeElement.href;
   const sameLinks = (parent) => [...parent.querySelectorAll("a")].filter((link) => link.href === href);
   const focused = sameLinks(shown).indexOf(document.activeElement);
+  const positions = scrollable(shown).map((box) => [box.scrollLeft, box.scrollTop]);
   shown.replaceWith(fresh);
+  scrollable(fresh).forEach((box, index) => box.scrollTo(...(positions[index] ?? [0, 0])));
   sameLinks(fresh)[focused]?.focus({ preventScroll: true });
 }
 

@@ -112,9 +112,8 @@ def _file_modules(path: str, listener: str) -> list[jaas.LoginModule]:
     return modules
 
 
-def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock) -> TokenValidator:
-    from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
-
+def checks_signatures(config: BrokerConfig) -> bool:
+    """Whether OAUTHBEARER requires signed tokens, given the settings for that mechanism on one listener."""
     handler = config.text("sasl.server.callback.handler.class") or ""
     # Kafka accepts unsigned tokens whenever the handler is omitted. Here any validation setting rules them out.
     expects_signatures = (
@@ -123,7 +122,13 @@ def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, 
         or config.text("sasl.oauthbearer.expected.issuer")
         or config.items("sasl.oauthbearer.expected.audience")
     )
-    if expects_signatures and not handler.endswith("UnsecuredValidatorCallbackHandler"):
+    return bool(expects_signatures) and not handler.endswith("UnsecuredValidatorCallbackHandler")
+
+
+def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock) -> TokenValidator:
+    from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
+
+    if checks_signatures(config):
         if unused := [name for name in options if name.startswith("unsecuredValidator")]:
             _log.warning("sasl.jaas.config: listener %s ignores %s for signed tokens", listener, ", ".join(unused))
         return SignedTokenValidator(config, options, clock)

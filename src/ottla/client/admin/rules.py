@@ -1,0 +1,99 @@
+"""The rules for changes that a person requests, shared by the command line and the console.
+
+`Admin` sends whatever Kafka's protocol allows. These refuse what would do harm, or nothing, without saying so.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ottla.acls import Acl, Permission
+from ottla.client.admin.admin import Admin
+from ottla.errors import InvalidTxnState, KafkaError
+from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
+from ottla.security.acl_checks import (
+    acl_problems,
+    host_problem,
+    name_problem,
+    operation_problem,
+    principal_problem,
+    user_problem,
+)
+
+MAX_PASSWORD_BYTES: Final = 4096
+ONGOING: Final = "Ongoing"
+
+_INTERNAL_STATE: Final = {
+    OFFSETS_TOPIC: "committed offsets",
+    TRANSACTION_TOPIC: "the state of transactions",
+    SHARE_GROUP_STATE_TOPIC: "the state of share groups",
+}
+
+
+class UnsafeChange(Exception):
+    """A change was not sent, because it is almost certainly a mistake."""
+
+
+def parse_principal(text: str) -> str:
+    """Return the principal for `TYPE:NAME` or a user name, which may have colons, as in `system:serviceaccount:a:b`."""
+    return text if re.match(r"\s*((?i:user)\s*|[A-Z][A-Za-z]*):", text) else f"User:{text}"
+
+
+def check_acls(acls: Sequence[Acl]) -> None:
+    """Raise `UnsafeChange` for an invalid host or a denial that would leave access open.
+
+    Several operations may be combined with several resources, as long as each resource has one that applies.
+    """
+    covered = {acl.resource for acl in acls if operation_problem(acl) is None}
+    for acl in acls:
+        if problem := host_problem(acl.host):
+            raise UnsafeChange(problem)
+        is_futile = principal_problem(acl.principal) or name_problem(acl) or acl.resource not in covered
+        if is_futile and acl.permission is Permission.DENY:
+            raise UnsafeChange(f"the denial would never match: {next(acl_problems(acl))}")
+
+
+async def check_user_name(admin: Admin, name: str) -> None:
+    """Raise `UnsafeChange` for a mistyped name: it would create a second user and leave the old password valid."""
+    problem = user_problem(name)
+    if problem and isinstance((await admin.users.scram_credentials([name])).get(name), KafkaError):
+        raise UnsafeChange(problem)
+
+
+def check_password(password: str) -> None:
+    """Raise `UnsafeChange` for a password that clients could not be configured with."""
+    if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not set(password).isdisjoint("\0\r\n"):
+        raise UnsafeChange(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
+
+
+def check_not_internal(topic: str, action: str) -> None:
+    """Raise `UnsafeChange` for an internal topic. Growing one moves keys away from the partition with their state."""
+    if topic in _INTERNAL_STATE:
+        raise UnsafeChange(f"{topic} is an internal topic: {action} it can lose {_INTERNAL_STATE[topic]}")
+
+
+def check_new_topic(topic: str, settings: Mapping[str, str]) -> None:
+    """Raise `UnsafeChange` for an internal topic whose state would expire under these settings and the defaults."""
+    check_topic_settings(topic, {"cleanup.policy": None, "retention.ms": None, **settings})
+
+
+def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
+    """Raise `UnsafeChange` if the state in an internal topic would expire. None stands for the default."""
+    required = {"cleanup.policy": "compact"}
+    if topic == SHARE_GROUP_STATE_TOPIC:  # its coordinator deletes old records; compaction would drop updates
+        required = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+    for name, value in required.items():
+        if name in changes and (changes[name] or "").strip() != value:
+            check_not_internal(topic, f"without {name}={value},")
+
+
+async def abort_transaction(admin: Admin, name: str, started_ms: int | None = None, *, force: bool = False) -> None:
+    """Fence a producer that has an open transaction, or the one started at `started_ms`. Raises `KafkaError`."""
+    found = await admin.transactions.describe(name)  # fencing a misspelled id would register it
+    if found.state != ONGOING and not force:
+        raise InvalidTxnState(f"{name} has no open transaction (state {found.state}); nothing was aborted")
+    if started_ms not in (None, found.start_time_ms):
+        raise InvalidTxnState(f"that transaction of {name} has already ended; nothing was aborted")
+    await admin.transactions.fence(name)

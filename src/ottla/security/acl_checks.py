@@ -1,0 +1,114 @@
+"""Recognize ACLs that Kafka's protocol accepts but that cannot match what their author meant."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from ipaddress import ip_network
+from typing import Final
+
+from ottla.acls import EVERYONE, WILDCARD, Acl, Operation, Pattern, Resource
+
+_CONFIGS: Final = (Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
+_OPERATIONS: Final = {
+    Resource.TOPIC: (
+        Operation.READ,
+        Operation.WRITE,
+        Operation.CREATE,
+        Operation.DELETE,
+        Operation.ALTER,
+        Operation.DESCRIBE,
+        *_CONFIGS,
+    ),
+    Resource.GROUP: (Operation.READ, Operation.DELETE, Operation.DESCRIBE, *_CONFIGS),
+    Resource.CLUSTER: (
+        Operation.CREATE,
+        Operation.DELETE,
+        Operation.ALTER,
+        Operation.DESCRIBE,
+        Operation.CLUSTER_ACTION,
+        Operation.IDEMPOTENT_WRITE,
+        *_CONFIGS,
+    ),
+    Resource.TRANSACTIONAL_ID: (Operation.WRITE, Operation.DESCRIBE, Operation.TWO_PHASE_COMMIT),
+    Resource.DELEGATION_TOKEN: (Operation.DESCRIBE,),
+    Resource.USER: (Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS),
+}
+"""What any request can need on each type of resource."""
+
+
+def acl_problems(acl: Acl) -> Iterator[str]:
+    """Yield each reason why an ACL would not match."""
+    return filter(
+        None, (principal_problem(acl.principal), name_problem(acl), host_problem(acl.host), operation_problem(acl))
+    )
+
+
+def principal_problem(principal: str) -> str | None:
+    """Return why no client would have this principal."""
+    kind, _, name = principal.partition(":")
+    if kind != "User":
+        meant = name.strip() if kind.strip().lower() == "user" else principal
+        return f"no client has the principal {principal!r}; write {'User:' + meant!r}"
+    return None if principal == EVERYONE else user_problem(name)
+
+
+def user_problem(name: str) -> str | None:
+    """Return what is probably a mistake in a user name, which may be the subject of a certificate."""
+    if name.lower().startswith("user:"):
+        return f"the user name {name!r} must not include the prefix User:"
+    if re.match(r"[\w.]+ ?=.", name):  # commas and * are normal in a subject
+        if re.search(r"(?<!\\), |^\w+ =", name):
+            return f"the subject {name!r} must have no spaces around ',' and '='"
+        return _stray_characters(name)
+    if WILDCARD in name:
+        return f"the * in {name!r} is not a wildcard; only the principal {EVERYONE} matches several users"
+    return _stray_characters(name) or _several_names(name)
+
+
+def name_problem(acl: Acl) -> str | None:
+    """Return why the name would match no resource."""
+    name = acl.name
+    if name == WILDCARD and acl.pattern != Pattern.PREFIXED:
+        return None
+    if acl.resource == Resource.USER and name != EVERYONE:
+        return None if name == "User:" and acl.pattern == Pattern.PREFIXED else principal_problem(name)
+    if WILDCARD in name:
+        return f"the * in {name!r} is not a wildcard; use a prefixed pattern without it, or * alone"
+    if problem := _stray_characters(name) or _several_names(name):
+        return problem
+    if acl.resource == Resource.TOPIC and not re.fullmatch(r"[a-zA-Z0-9._-]{1,249}", name):
+        return f"no topic can have the name {name!r}"
+    return None
+
+
+def host_problem(host: str) -> str | None:
+    """Return why no client would have this address. Brokers do not resolve names."""
+    if host == WILDCARD:
+        return None
+    try:
+        network = ip_network(host, strict=False)
+    except ValueError:
+        return f"{host!r} is not an IP address or a CIDR range"
+    if mapped := getattr(network.network_address, "ipv4_mapped", None):
+        return f"no client has the address {host!r}; write {mapped}"
+    return f"no client has the address {host!r}; * matches all" if network.is_unspecified else None
+
+
+def operation_problem(acl: Acl) -> str | None:
+    """Return a message if no request needs the operation on this type of resource."""
+    if acl.resource not in _OPERATIONS or acl.operation in (Operation.ALL, *_OPERATIONS[acl.resource]):
+        return None
+    return f"no request needs {Operation(acl.operation).name} on a {Resource(acl.resource).name} resource"
+
+
+def _stray_characters(name: str) -> str | None:
+    if not name:
+        return "the name is empty"
+    if name != name.strip(" \"'\u2018\u2019\u201c\u201d") or not name.isprintable():
+        return f"{name!r} has stray spaces, quotes or invisible characters"
+    return None
+
+
+def _several_names(name: str) -> str | None:
+    return f"{name!r} is one name, not a list; give each name separately" if re.search("[,;]", name) else None
