@@ -16,6 +16,7 @@ from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.readiness import readiness_problems
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers, run_steps
+from ottla.broker.security.review import review_security
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import SECURITY_PROTOCOLS
@@ -147,6 +148,7 @@ class Server:
             self.control.leadership.start(self._broker)
         if not self._is_read_only:
             await self._prepare_credentials(self._broker)
+        review_security(self._broker.metadata)
         parts.health.add_check(self._check_membership)
         self._engine.start_background_tasks()
         if self._with_metrics:

@@ -120,3 +120,70 @@ def test_the_cluster_id_is_stored_and_then_enforced(tmp_path, monkeypatch):
             assert f"cluster.id={CLUSTER_ID}\n" in (tmp_path / "meta.properties").read_text()
     code, message = refused(command(tmp_path), {"CLUSTER_ID": "B" * 22})
     assert (code, f"belong to cluster {CLUSTER_ID}" in message) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("lines", "name", "protocol"),
+    [
+        ("listeners=SASL_SSL://:1", "SASL_SSL", "SASL_SSL"),
+        ("advertised.listeners=SSL://a:1", "SSL", "SSL"),
+        ("listeners=SSL://:1,SASL_PLAINTEXT://:2", "SASL_PLAINTEXT", "SASL_PLAINTEXT"),
+        ("listeners=SSL://:1,PLAINTEXT://:2 controller.listener.names=SSL", "PLAINTEXT", "PLAINTEXT"),
+        (
+            "listeners=IN://:1,out://:2 advertised.listeners=IN://a:1,OUT://a:2 inter.broker.listener.name=IN "
+            "listener.security.protocol.map=IN:PLAINTEXT,OUT:SASL_SSL",
+            "OUT",
+            "SASL_SSL",
+        ),
+    ],
+)
+def test_listen_keeps_the_best_protected_listener(configure, tmp_path, lines, name, protocol):
+    (tmp_path / "file").write_text(lines.replace(" ", "\n"))
+    assert configure(tmp_path / "file", "--listen", "127.0.0.1:7").listeners == ((name, "127.0.0.1", 7, protocol),)
+
+
+def test_a_repeated_line_is_reported(configure, tmp_path):
+    (tmp_path / "file").write_text("listeners=SSL://:1\nlisteners=PLAINTEXT://:1")
+    assert configure(tmp_path / "file").warnings == [
+        f"listeners in line 2 of {tmp_path}/file overrides an earlier line"
+    ]
+
+
+def test_bitnami_variables_are_applied_or_named(configure, tmp_path):
+    config = configure(
+        *("--container", tmp_path),
+        KAFKA_CFG_NODE_ID="0",
+        KAFKA_CFG_CONTROLLER_QUORUM_VOTERS="0@kafka:9093",
+        KAFKA_CFG_LISTENERS="SASL_SSL://:9092",
+        KAFKA_CFG_ADVERTISED_LISTENERS="SASL_SSL://:9092",
+        KAFKA_CFG_LISTENER_NAME_SASL_SSL_SCRAM_SHA_256_SASL_JAAS_CONFIG="entry",
+        KAFKA_TLS_SASL_SSL_CLIENT_AUTH="required",
+        KAFKA_CLIENT_PASSWORDS="hunter2",
+        KAFKA_AUTHORISER_CLASS_NAME="x",
+        KAFKA_HEAP_OPTS="-Xmx1g",
+    )
+    scoped, log = config.for_listener("SASL_SSL", "SCRAM-SHA-256"), "\n".join(config.warnings)
+    assert (config.node_id, *addresses(config)) == (0, "SASL_SSL://:9092", "SASL_SSL://:9092")
+    assert (scoped.text("sasl.jaas.config"), scoped.text("ssl.client.auth")) == ("entry", "required")
+    assert re.findall(r"KAFKA_\w+|hunter2", log) == ["KAFKA_CLIENT_PASSWORDS", "KAFKA_AUTHORISER_CLASS_NAME"]
+
+
+def test_bitnami_variables_do_not_cut_off_data_that_was_written_without_them(configure, tmp_path):
+    (tmp_path / "meta.properties").write_text("node.id=1")
+    config = configure("--container", tmp_path, KAFKA_CFG_NODE_ID="0", KAFKA_CFG_LOG_DIRS=f"{tmp_path}/new")
+    assert (config.node_id, config.log_dirs, len(config.warnings)) == (1, (str(tmp_path),), 2)
+
+
+@pytest.mark.parametrize(
+    "environment",
+    [
+        {"KAFKA_CONTROLLER_QUORUM_VOTERS": "1@a:9093,2@b:9093,3@c:9093"},
+        {"KAFKA_CFG_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS": "a:9093,b:9093"},
+        {"KAFKA_CONTROLLER_QUORUM_VOTERS": "1@a:9093", "KAFKA_NODE_ID": "2"},
+        {"KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS": "a:9093", "KAFKA_PROCESS_ROLES": "broker"},
+    ],
+)
+def test_one_node_of_a_kafka_cluster_is_refused(configure, tmp_path, environment):
+    with pytest.raises(ConfigError, match=r"controller\.quorum.*ottla\.cluster\.database"):
+        configure("--container", tmp_path, **environment)
+    configure("--read-only", tmp_path, **environment)

@@ -1,4 +1,4 @@
-"""The commands and the program on the security page work as shown."""
+"""The commands and the program on the security pages work as shown."""
 
 import os
 import subprocess
@@ -10,8 +10,10 @@ from tests.support.ports import find_free_port
 
 
 def test_the_examples_work(tmp_path):
-    commands, acls, quotas, program = left_to(
-        ROOT / "docs/security.md", "tests/security/test_documentation.py::test_the_examples_work"
+    commands, acls, quotas, program = (
+        block
+        for page in ("security", "security/acls", "security/quotas", "security/clients")
+        for block in left_to(ROOT / f"docs/{page}.md", "tests/security/test_documentation.py::test_the_examples_work")
     )
     (tmp_path / "example.py").write_text(program.text)
     script = f"""

@@ -33,7 +33,8 @@ class Handler(BaseHTTPRequestHandler):
             jwt.get_algorithm_by_name(name).to_jwk(KEYS[name].public_key(), as_dict=True) | {"kid": name}
             for name in self.server.published
         ]
-        self.reply(self.server.status, {"keys": keys})
+        status = self.server.failures.pop() if self.server.failures else self.server.status
+        self.reply(status, {"keys": keys + self.server.other_keys})
 
     def do_POST(self):
         form = self.rfile.read(int(self.headers["Content-Length"]))
@@ -55,6 +56,7 @@ class Provider(HTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.clock, self.published, self.requests, self.status = ManualClock(START_WALL_MS), ["RS256"], [], 200
+        self.failures, self.other_keys = [], []
         self.url = f"http://127.0.0.1:{self.server_port}/"
 
     def token(self, algorithm="RS256", key=None, kid=None, **claims):
@@ -172,3 +174,25 @@ async def test_unsigned_tokens_work_with_a_warning(caplog):
         assert await principal(running, login("OAUTHBEARER", unsecuredLoginStringClaim_sub="ann")) == "ann"
         assert await principal(running, login("OAUTHBEARER") | librdkafka) == "bob"
     assert "anyone can log in as any user" in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:The RSA key")
+@asynchronous
+async def test_unfit_keys_verify_nothing_and_do_not_spoil_the_others(provider):
+    short, to_jwk = rsa.generate_private_key(65537, 1024), jwt.get_algorithm_by_name("RS256").to_jwk
+    provider.other_keys = [
+        to_jwk(short.public_key(), as_dict=True) | {"kid": "short"},
+        to_jwk(KEYS["RS256"].public_key(), as_dict=True) | {"kid": "encrypting", "key_ops": ["encrypt"]},
+        {"kid": "malformed"},
+    ]
+    async with provider.broker() as running:
+        assert await is_accepted(running, provider.token(sub=" alice "))
+        assert not await is_accepted(running, provider.token(key=short, kid="short"))
+        assert not await is_accepted(running, provider.token(kid="encrypting"))
+
+
+@asynchronous
+async def test_startup_retries_an_unavailable_provider(provider):
+    provider.failures = [503]
+    async with provider.broker() as running:
+        assert await is_accepted(running, provider.token())

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from ottla.cli.registry import run_command
+from ottla.testing.cluster import broker_in_thread
 from tests.support.pages import OTTLA
 
 GRACEFUL = """
@@ -30,6 +31,13 @@ COMMAND = [*OTTLA, "run", "--", sys.executable, "-c", GRACEFUL]
 def test_the_command_gets_topics_and_credentials(capfd):
     script = f'test "$MINE" = "$OTTLA_BOOTSTRAP" && {shlex.join(OTTLA)} topics list --config "$OTTLA_JAVA_CONFIG"'
     assert run_command(["run", "--secure", "-t", "orders:3", "-e", "MINE", "sh", "-c", script]) == 0
+    assert "orders" in capfd.readouterr().out
+
+
+def test_commands_use_the_credentials_only_for_the_temporary_broker(capfd):
+    with broker_in_thread() as other:
+        script = f"{shlex.join(OTTLA)} topics list && {shlex.join(OTTLA)} topics list -b {other.address}"
+        assert run_command(["run", "--secure", "-t", "orders", "sh", "-c", script]) == 0
     assert "orders" in capfd.readouterr().out
 
 

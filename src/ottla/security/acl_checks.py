@@ -5,36 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from ipaddress import ip_network
-from typing import Final
 
-from ottla.acls import EVERYONE, WILDCARD, Acl, Operation, Pattern, Resource
-
-_CONFIGS: Final = (Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
-_OPERATIONS: Final = {
-    Resource.TOPIC: (
-        Operation.READ,
-        Operation.WRITE,
-        Operation.CREATE,
-        Operation.DELETE,
-        Operation.ALTER,
-        Operation.DESCRIBE,
-        *_CONFIGS,
-    ),
-    Resource.GROUP: (Operation.READ, Operation.DELETE, Operation.DESCRIBE, *_CONFIGS),
-    Resource.CLUSTER: (
-        Operation.CREATE,
-        Operation.DELETE,
-        Operation.ALTER,
-        Operation.DESCRIBE,
-        Operation.CLUSTER_ACTION,
-        Operation.IDEMPOTENT_WRITE,
-        *_CONFIGS,
-    ),
-    Resource.TRANSACTIONAL_ID: (Operation.WRITE, Operation.DESCRIBE, Operation.TWO_PHASE_COMMIT),
-    Resource.DELEGATION_TOKEN: (Operation.DESCRIBE,),
-    Resource.USER: (Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS),
-}
-"""What any request can need on each type of resource."""
+from ottla.acls import EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
 
 
 def acl_problems(acl: Acl) -> Iterator[str]:
@@ -97,7 +69,7 @@ def host_problem(host: str) -> str | None:
 
 def operation_problem(acl: Acl) -> str | None:
     """Return a message if no request needs the operation on this type of resource."""
-    if acl.resource not in _OPERATIONS or acl.operation in (Operation.ALL, *_OPERATIONS[acl.resource]):
+    if acl.resource not in OPERATIONS or acl.operation in (Operation.ALL, *OPERATIONS[acl.resource]):
         return None
     return f"no request needs {Operation(acl.operation).name} on a {Resource(acl.resource).name} resource"
 

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.cli.main import main
 from ottla.testing.cluster import broker_in_thread
-from tests.support.acls import AS_SUPER_USER
+from tests.support.acls import AS_SUPER_USER, AUTHORIZER
 
 
 @pytest.fixture
@@ -109,3 +109,90 @@ def test_quotas_are_set_and_unset(ottla):
     ottla("quotas unset --user ann --default-client-id request_percentage")
     assert ottla("quotas list").splitlines()[-1].split() == ["ann", "<default>", "-", "producer_byte_rate", "1000000"]
     assert ottla("quotas list --user bob --json") == []
+
+
+def test_a_denial_that_cannot_match_is_refused(ottla):
+    for words in (
+        "user:ann read --topic a",
+        "'ann ' read --topic a",
+        "ann,bob read --topic a",
+        "'svc-*' read --topic a",
+        "'CN=ann, O=shop' read --topic a",
+        "Group:ops read --topic a",
+        "ann read --topic 'pay*'",
+        "ann read --topic '*' --prefixed",
+        "ann read --topic a --group a,b",
+        "ann read --topic a/b",
+        "ann read --topic a --host localhost",
+        "ann read --topic a --host 0.0.0.0",
+        "ann read --cluster",
+    ):
+        assert "--force" in ottla(f"acls add {words} --deny", 2)
+    assert ottla("acls list --json") == []
+    ottla("acls add 'CN=*.shop,O=shop' read write --topic a --group 'my group' --deny --host 0.0.0.0/0")
+    assert "not a wildcard" in ottla("acls add ann read --topic 'pay*'")
+    ottla("acls add user:ann read --topic a --deny --force")
+    assert "never matches" in ottla("acls list user:ann")
+
+
+def test_a_name_with_colons_is_a_user(ottla):
+    assert ottla("acls add system:shop all --topic a --deny --json")[0]["principal"] == "User:system:shop"
+    assert "deny User:system:shop" in ottla("acls explain system:shop read --topic a", 1)
+    assert "deleted" in ottla("acls delete system:shop")
+
+
+def test_a_password_change_that_leaves_the_old_password_is_refused_or_reported(ottla):
+    ottla("users set ann", stdin=b"old")
+    for name in ("User:ann", "'ann '"):
+        ottla(f"users set {name}", 2, b"new")
+    assert "SCRAM-SHA-256 password of ann stays valid" in ottla("users set ann -m SCRAM-SHA-512", stdin=b"new")
+
+
+def test_internal_topics_are_changed_only_by_force(ottla):
+    ottla("topics create __consumer_offsets -c cleanup.policy=compact")
+    for line in (
+        "topics create __transaction_state",
+        "topics grow __consumer_offsets 7",
+        "topics alter __consumer_offsets -u cleanup.policy",
+        "configs set topic __consumer_offsets cleanup.policy=compact,delete",
+        "topics delete __consumer_offsets",
+    ):
+        assert "internal topic" in ottla(line, 2)
+        ottla(f"{line} --force")
+
+
+@pytest.mark.parametrize("running", [AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"}], indirect=True)
+def test_delete_on_the_cluster_allows_deleting_any_topic(ottla):
+    ottla("topics create a")
+    ottla("acls add ann all --topic a")
+    ottla("acls add ANONYMOUS alter --cluster")
+    assert "TOPIC_AUTHORIZATION_FAILED" in ottla("topics delete a", 1)
+    ottla("acls add ANONYMOUS delete --cluster")
+    assert "on the cluster" in ottla("acls explain ANONYMOUS delete --topic a")
+    ottla("topics delete a")
+
+
+def test_changes_are_audited_without_secrets(ottla, caplog):
+    caplog.set_level("INFO", logger := "ottla.broker.security.audit")
+    for line, code, actions in (
+        ("topics create a --validate-only", 0, []),
+        ("topics create a", 0, ["topic created"]),
+        ("topics create a", 1, []),
+        ("produce automatic", 0, ["topic created"]),
+        ("topics trim automatic --before end", 0, ["records deleted"]),
+        ("topics grow a 2", 0, ["partitions added"]),
+        ("topics alter a -c retention.ms=5", 0, ["setting changed"]),
+        ("topics delete a", 0, ["topic deleted"]),
+        ("users set ann", 0, ["password set"] * 2),
+        ("users delete ann", 0, ["password deleted"] * 2),
+        ("acls add ann read --topic a", 0, ["ACL created"]),
+        ("acls delete ann", 0, ["ACL deleted"]),
+        ("quotas set --user ann producer_byte_rate=9", 0, ["quota changed"]),
+        ("configs set broker 1 listener.name.plaintext.ssl.key.password=hunter2", 0, ["setting changed"]),
+    ):
+        caplog.clear()
+        ottla(line, code, b"hunter2")
+        records = [record for record in caplog.records if record.name == logger]
+        assert [(one.message, one.principal) for one in records] == [(action, "User:ANONYMOUS") for action in actions]
+        assert "hunter2" not in str([vars(record) for record in records])
+    assert "listener.name.plaintext.ssl.key.password has no effect" in caplog.text

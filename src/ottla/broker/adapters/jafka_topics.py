@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
+from ottla.acls import ANONYMOUS
 from ottla.broker.adapters.value_reader import CHUNK_BYTES, read_values
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
@@ -23,6 +24,7 @@ from ottla.broker.metadata.decision import Committed, ResultT
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.security.audit import log_change, topic_created, topic_deleted, topic_grown
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
@@ -184,12 +186,14 @@ class JafkaTopics:
             created = self._track(self.broker.metadata.create_topics([self.settings.new_topic(topic, count)]))[topic]
             if not isinstance(created, CreatedTopic):
                 raise created
+            log_change(topic_created(topic, count), ANONYMOUS)
             return count
         current = 0 if found is None else len(found.partitions)
         if count > current:
             error = self._track(self.broker.metadata.create_partitions([GrownTopic(topic, count)]))[topic]
             if isinstance(error, KafkaError):
                 raise error
+            log_change(topic_grown(topic, count), ANONYMOUS)
         return max(count, current)
 
     def delete(self, topic: str) -> int:
@@ -198,7 +202,10 @@ class JafkaTopics:
         if found is None:
             return 0
         self._track(self.broker.metadata.delete_topics([TopicReference(name=topic)]))
-        return 0 if self.broker.find_topic(topic) is not None else len(found.partitions)
+        if self.broker.find_topic(topic) is not None:
+            return 0
+        log_change(topic_deleted(topic), ANONYMOUS)
+        return len(found.partitions)
 
     def _track(self, committed: Committed[ResultT]) -> ResultT:
         self.metadata_ticket = committed.ticket or self.metadata_ticket

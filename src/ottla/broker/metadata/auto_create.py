@@ -6,9 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ottla.broker.metadata.create_topics import NewTopic
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.config.broker_config import BrokerConfig
-from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
+from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 
 
 def topic_to_create(name: str, config: BrokerConfig) -> NewTopic:

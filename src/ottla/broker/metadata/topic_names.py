@@ -9,8 +9,7 @@ import re
 from typing import Final
 
 from ottla.errors import InvalidTopicException
-from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
-from ottla.model import SHARE_GROUP_STATE_TOPIC as SHARE_GROUP_STATE_TOPIC
+from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.shards import ShardServices, ShardSet
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
@@ -13,6 +12,7 @@ from ottla.broker.share.host import ShareHost
 from ottla.broker.share.shard import ShareServices, ShareShard
 from ottla.engine import Shard
 from ottla.errors import FencedLeaderEpoch, FencedStateEpoch, InvalidRequest, KafkaError, UnknownTopicOrPartition
+from ottla.model import SHARE_GROUP_STATE_TOPIC
 
 
 class ShareCoordinator:

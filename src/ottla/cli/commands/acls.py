@@ -261,6 +261,10 @@ def explain(principal: str, operation: str, resources: Named, host: str | None, 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             is_allowed, reason, acl = await _decide(admin, principal, _OPERATIONS[operation], *resources[0], host)
+            if not is_allowed and resources[0][0] is Resource.TOPIC and operation in ("create", "delete"):
+                wider = await _decide(admin, principal, _OPERATIONS[operation], Resource.CLUSTER, CLUSTER_NAME, host)
+                if wider.is_allowed:
+                    is_allowed, reason, acl = wider._replace(reason=f"for whole topics, on the cluster: {wider.reason}")
         if as_json:
             print_json({"is_allowed": is_allowed, "reason": reason, "acl": acl and _fields(acl)})
         else:

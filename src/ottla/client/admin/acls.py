@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 from typing import Final, TypeVar
 
@@ -25,6 +26,8 @@ from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeA
 
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""
+
+_log = logging.getLogger(__name__)
 
 FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
 
@@ -66,7 +69,7 @@ class Acls:
         )
 
     async def create(self, acls: Iterable[Acl]) -> dict[Acl, KafkaError | None]:
-        """Create ACLs. Creating one that exists succeeds.
+        """Create ACLs. Creating one that exists succeeds, and one that can never match logs a warning.
 
         Args:
             acls: The ACLs to create.
@@ -74,7 +77,11 @@ class Acls:
         Returns:
             Each ACL's error, or None.
         """
+        from ottla.security.acl_checks import acl_problems
+
         acls = list(acls)
+        for problem in dict.fromkeys(problem for acl in acls for problem in acl_problems(acl)):
+            _log.warning("an ACL may never match: %s", problem)
         errors: list[KafkaError | None] = []
         for start in range(0, len(acls), ITEMS_PER_REQUEST):
             request = CreateAclsRequest(creations=[_creation(acl) for acl in acls[start : start + ITEMS_PER_REQUEST]])

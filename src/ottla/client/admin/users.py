@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from ottla.client.admin.controller import ask_controller, named_error
+from ottla.client.admin.controller import ask_controller, named_error, only
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.validation import (
@@ -38,7 +38,6 @@ from ottla.protocol.messages.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
     UserName,
 )
-from ottla.security.sasl.scram import salt_password
 
 DEFAULT_ENTITY: Final = "<default>"
 """All users, client ids or addresses that have no quota of their own."""
@@ -173,6 +172,32 @@ class Users:
             for row in response.results
         }
 
+    async def set_password(self, user: str, password: str, iterations: int = DEFAULT_ITERATIONS) -> None:
+        """Create a user or change its password under both SCRAM mechanisms, so that the old one is no longer valid.
+
+        Args:
+            user: The user name.
+            password: The password.
+            iterations: The PBKDF2 iteration count.
+
+        Raises:
+            KafkaError: Call it again: Kafka changes one mechanism per request, so the other may have the old password.
+        """
+        for mechanism in ScramMechanism:
+            await self.set_scram_password(user, password, mechanism, iterations)
+
+    async def delete(self, user: str) -> None:
+        """Delete all SCRAM credentials of a user. Its ACLs, quotas and open connections remain.
+
+        Args:
+            user: The user name.
+
+        Raises:
+            ResourceNotFound: The user does not exist.
+        """
+        for credential in only(await self.scram_credentials([user])):
+            await self.remove_scram_password(user, credential.mechanism)
+
     async def set_scram_password(
         self,
         user: str,
@@ -180,7 +205,7 @@ class Users:
         mechanism: ScramMechanism = ScramMechanism.SHA_512,
         iterations: int = DEFAULT_ITERATIONS,
     ) -> None:
-        """Create or replace a SCRAM credential.
+        """Create or replace one SCRAM credential. The other mechanism keeps its password; see `set_password`.
 
         Args:
             user: The user name.
@@ -224,5 +249,7 @@ class Users:
 
 def salted(password: str, salt: bytes, mechanism: ScramMechanism, iterations: int) -> bytes:
     """Return the SaltedPassword of RFC 5802."""
+    from ottla.security.sasl.scram import salt_password
+
     name = "SCRAM-SHA-256" if mechanism is ScramMechanism.SHA_256 else "SCRAM-SHA-512"
     return salt_password(name, password, salt, iterations)

@@ -106,6 +106,8 @@ class BlockingUsers(_Operations[Users]):
     quotas = blocking(Users.quotas)
     alter_quotas = blocking(Users.alter_quotas)
     scram_credentials = blocking(Users.scram_credentials)
+    set_password = blocking(Users.set_password)
+    delete = blocking(Users.delete)
     set_scram_password = blocking(Users.set_scram_password)
     remove_scram_password = blocking(Users.remove_scram_password)
 

@@ -10,7 +10,6 @@ from typing import Any
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import NO_LEADER
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.peers import (
     PEER_TIMEOUT_MS,
     AddPartitions,
@@ -22,7 +21,7 @@ from ottla.broker.runtime.peers import (
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
-from ottla.model import LATEST_TIMESTAMP, TRANSACTION_TOPIC, TopicPartition, TxnMarker
+from ottla.model import LATEST_TIMESTAMP, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, TxnMarker
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages import list_offsets, produce
 from ottla.protocol.messages.add_partitions_to_txn import (

@@ -55,9 +55,9 @@ class BrokerLink:
         _send(self._writer, (call_id, name, arguments))
         return call_id
 
-    async def call(self, name: str, timeout: float | None = TIMEOUT_SECONDS) -> Any:
+    async def call(self, name: str, *arguments: object, timeout: float | None = TIMEOUT_SECONDS) -> Any:
         """Return the result of a call. Raises `BrokerUnavailable`."""
-        call_id = self.notify(name)
+        call_id = self.notify(name, *arguments)
         future = self._pending[call_id] = asyncio.get_running_loop().create_future()
         try:
             result = await asyncio.wait_for(future, timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.acls import CLUSTER_NAME, Operation, Resource
+from ottla.acls import CLUSTER_NAME, OPERATIONS, Operation, Resource
 from ottla.dialects.kafka.responses import RequestContext
 
 
@@ -12,12 +12,9 @@ def _bits(*operations: Operation) -> int:
     return sum(1 << operation for operation in operations)
 
 
-_COMMON: Final = _bits(Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
-GROUP_OPERATIONS: Final = _COMMON | _bits(Operation.READ, Operation.DELETE)
-TOPIC_OPERATIONS: Final = GROUP_OPERATIONS | _bits(Operation.WRITE, Operation.CREATE, Operation.ALTER)
-CLUSTER_OPERATIONS: Final = _COMMON | _bits(
-    Operation.CREATE, Operation.ALTER, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE
-)
+GROUP_OPERATIONS: Final = _bits(*OPERATIONS[Resource.GROUP])
+TOPIC_OPERATIONS: Final = _bits(*OPERATIONS[Resource.TOPIC])
+CLUSTER_OPERATIONS: Final = _bits(*OPERATIONS[Resource.CLUSTER]) & ~_bits(Operation.DELETE)  # Kafka omits it here
 _SUPPORTED: Final = {
     Resource.TOPIC: TOPIC_OPERATIONS,
     Resource.GROUP: GROUP_OPERATIONS,

@@ -12,12 +12,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ottla.acls import Operation
+from ottla.acls import ANONYMOUS, Operation
 from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.security.audit import log_change, topic_created
 from ottla.broker.security.authorizer import require_anonymous
 from ottla.dialects.lite.codec import CreateTopic, Fetch, Offsets, Produce, Request, encode_values
 from ottla.engine import Ticket
@@ -112,6 +113,7 @@ def _create(request: CreateTopic, broker: Broker, reply: Reply) -> None:
     created = committed.result[request.topic]
     if not isinstance(created, CreatedTopic):
         raise created
+    log_change(topic_created(created.name, created.num_partitions), ANONYMOUS)
     _when_durable(committed.ticket, struct.pack(">I", created.num_partitions), reply)
 
 

@@ -10,6 +10,7 @@ from functools import partial
 from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.error_responses import error_response
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
@@ -58,7 +59,8 @@ def create(request: CreateAclsRequest, context: RequestContext) -> Steps[Settled
     if context.authorizer is None:
         return fail(_no_authorizer())
     try:
-        errors = yield from durably(context.broker.administration.create_acls(acls))
+        change = context.broker.administration.create_acls(acls)
+        errors = yield from durably(audit.audited(context, change, partial(audit.created_acls, acls)))
     except KafkaError as error:
         return fail(error)
     results = yield from map_in_steps(errors, _creation_result)
@@ -71,7 +73,8 @@ def delete(request: DeleteAclsRequest, context: RequestContext) -> Steps[Settled
     if context.authorizer is None:
         return fail(_no_authorizer())
     try:
-        deleted = yield from durably(context.broker.administration.delete_acls(filters))
+        change = context.broker.administration.delete_acls(filters)
+        deleted = yield from durably(audit.audited(context, change, audit.deleted_acls))
     except KafkaError as error:
         return fail(error)
     results = yield from map_in_steps(deleted, _deletion_result)

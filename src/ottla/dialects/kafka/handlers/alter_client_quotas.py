@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_client_quotas import (
@@ -19,8 +22,11 @@ from ottla.protocol.messages.alter_client_quotas import (
 def handle(request: AlterClientQuotasRequest, context: RequestContext) -> Steps[Settled]:
     alterations = [_alteration(entry) for entry in request.entries]
     try:
+        change = context.broker.administration.alter_client_quotas(alterations, validate_only=request.validate_only)
         results = yield from durably(
-            context.broker.administration.alter_client_quotas(alterations, validate_only=request.validate_only)
+            audit.audited(
+                context, change, partial(audit.altered_quotas, alterations), validate_only=request.validate_only
+            )
         )
     except KafkaError as error:
         return _response([(alteration.entity, error) for alteration in alterations])

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from ottla.broker.metadata.reassign_partitions import Reassignment
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_partition_reassignments import (
@@ -28,11 +30,10 @@ def handle(request: AlterPartitionReassignmentsRequest, context: RequestContext)
         for partition in topic.partitions
     ]
     try:
-        results = yield from durably(
-            context.broker.administration.reassign_partitions(
-                requested, allow_replication_factor_change=request.allow_replication_factor_change
-            )
+        change = context.broker.administration.reassign_partitions(
+            requested, allow_replication_factor_change=request.allow_replication_factor_change
         )
+        results = yield from durably(audit.audited(context, change, partial(audit.reassigned, requested)))
     except KafkaError as error:
         return _response(request, [error] * len(requested))
     return _response(request, results)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ottla.broker.metadata.alter_scram_users import (
     CredentialAlteration,
     CredentialDeletion,
@@ -10,6 +12,7 @@ from ottla.broker.metadata.alter_scram_users import (
 )
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import KafkaError
 from ottla.protocol.messages.alter_user_scram_credentials import (
@@ -22,7 +25,8 @@ from ottla.protocol.messages.alter_user_scram_credentials import (
 def handle(request: AlterUserScramCredentialsRequest, context: RequestContext) -> Steps[Settled]:
     alterations = _alterations(request)
     try:
-        results = yield from durably(context.broker.administration.alter_scram_users(alterations))
+        change = context.broker.administration.alter_scram_users(alterations)
+        results = yield from durably(audit.audited(context, change, partial(audit.altered_users, alterations)))
     except KafkaError as error:
         return _response({alteration.name: error for alteration in alterations})
     return _response(results)

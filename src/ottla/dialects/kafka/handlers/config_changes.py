@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from ottla.acls import Operation
 from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.config.resource_type import ResourceType
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import ClusterAuthorizationFailed, KafkaError
@@ -26,7 +28,10 @@ def alter(
     denials = [_denial(one, context) for one in alterations]
     allowed = [one for one, denial in zip(alterations, denials, strict=True) if denial is None]
     try:
-        errors = yield from durably(context.broker.administration.alter_configs(allowed, validate_only=validate_only))
+        change = context.broker.administration.alter_configs(allowed, validate_only=validate_only)
+        errors = yield from durably(
+            audit.audited(context, change, partial(audit.altered_configs, allowed), validate_only=validate_only)
+        )
     except KafkaError as error:
         return respond([denial or error for denial in denials])
     results = iter(errors)

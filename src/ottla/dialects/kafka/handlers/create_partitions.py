@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from ottla.acls import Operation, Resource
@@ -11,6 +12,7 @@ from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
     KafkaError,
@@ -38,10 +40,10 @@ def handle(request: CreatePartitionsRequest, context: RequestContext) -> Steps[S
     topics = [_grown_topic(topic) for topic in request.topics if topic.name not in rejected]
     try:
         rejected |= yield from _over_quota(topics, context)
+        topics = [topic for topic in topics if topic.name not in rejected]
+        change = context.broker.metadata.create_partitions_in_steps(topics, validate_only=request.validate_only)
         results = yield from durably(
-            context.broker.metadata.create_partitions_in_steps(
-                [topic for topic in topics if topic.name not in rejected], validate_only=request.validate_only
-            )
+            audit.audited(context, change, partial(audit.grown_topics, topics), validate_only=request.validate_only)
         )
     except KafkaError as error:
         return _response(dict.fromkeys(names, error) | rejected)

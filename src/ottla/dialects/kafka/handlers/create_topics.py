@@ -17,6 +17,7 @@ from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import (
@@ -49,7 +50,10 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
         allowed = [topic for topic in topics if topic.name not in rejected]
         rejected |= yield from over_quota(allowed, context, may_reject=context.api_version >= QUOTA_ERROR_FROM_VERSION)
         topics = [topic for topic in topics if topic.name not in rejected]
-        results = yield from durably(metadata.create_topics_in_steps(topics, validate_only=request.validate_only))
+        change = metadata.create_topics_in_steps(topics, validate_only=request.validate_only)
+        results = yield from durably(
+            audit.audited(context, change, audit.created_topics, validate_only=request.validate_only)
+        )
     except KafkaError as error:
         return _refusal(request, error)
     rows = yield from map_in_steps({**results, **rejected}.items(), partial(_row, context))

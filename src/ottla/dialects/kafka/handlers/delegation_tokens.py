@@ -11,6 +11,7 @@ from ottla.broker.metadata.records import DelegationTokenRecord
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.delegation_tokens import DelegationTokens, involves
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.errors import (
     DelegationTokenAuthorizationFailed,
@@ -45,7 +46,8 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> St
         if any(renewer.principal_type != "User" for renewer in request.renewers):
             raise InvalidPrincipalType
         renewers = [f"User:{renewer.principal_name}" for renewer in request.renewers]
-        token = yield from durably(tokens.create(owner, requester, renewers, request.max_lifetime_ms))
+        change = tokens.create(owner, requester, renewers, request.max_lifetime_ms)
+        token = yield from durably(audit.audited(context, change, audit.created_token))
     except KafkaError as error:
         refusal = CreateDelegationTokenResponse(error_code=error.code)
         refusal.issue_timestamp_ms = refusal.expiry_timestamp_ms = refusal.max_timestamp_ms = NO_TIMESTAMP
@@ -64,6 +66,7 @@ def create(request: CreateDelegationTokenRequest, context: RequestContext) -> St
 
 def renew(request: RenewDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
     return _change_expiry(
+        context,
         RenewDelegationTokenResponse,
         lambda: _tokens(context).renew(context.principal, request.hmac, request.renew_period_ms),
     )
@@ -71,6 +74,7 @@ def renew(request: RenewDelegationTokenRequest, context: RequestContext) -> Step
 
 def expire(request: ExpireDelegationTokenRequest, context: RequestContext) -> Steps[Settled]:
     return _change_expiry(
+        context,
         ExpireDelegationTokenResponse,
         lambda: _tokens(context).expire(context.principal, request.hmac, request.expiry_time_period_ms),
     )
@@ -99,11 +103,12 @@ def _tokens(context: RequestContext) -> DelegationTokens:
 
 
 def _change_expiry(
+    context: RequestContext,
     response_type: type[RenewDelegationTokenResponse | ExpireDelegationTokenResponse],
     change: Callable[[], Steps[Committed[int]]],
 ) -> Steps[Settled]:
     try:
-        expiry = yield from durably(change())
+        expiry = yield from durably(audit.audited(context, change(), audit.changed_token_expiry))
     except KafkaError as error:
         timestamp = NO_TIMESTAMP if isinstance(error, DelegationTokenRequestNotAllowed) else 0
         return response_type(error_code=error.code, expiry_timestamp_ms=timestamp)

@@ -10,6 +10,7 @@ from ottla.acls import Operation, Resource
 from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference, find_topic, reference_error
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import (
@@ -39,7 +40,8 @@ def handle(request: DeleteTopicsRequest, context: RequestContext) -> Steps[Settl
     rejected = {one: result for one, result in zip(unique, results, strict=True) if result is not None}
     allowed = [one for one in references if one not in rejected]
     try:
-        deleted = yield from durably(context.broker.metadata.delete_topics_in_steps(allowed))
+        change = context.broker.metadata.delete_topics_in_steps(allowed)
+        deleted = yield from durably(audit.audited(context, change, audit.deleted_topics))
     except KafkaError as failure:
         return _refused(references, failure)
     return DeleteTopicsResponse(responses=(yield from map_in_steps([*deleted, *rejected.values()], _row)))
@@ -51,8 +53,9 @@ def _rejection(context: RequestContext, reference: TopicReference) -> DeletedTop
     name = reference.name if topic is None else topic.name
     if name is None or reference_error(reference) is not None:
         return None
-    error = denial(context, Operation.DELETE, Resource.TOPIC, name)
-    if not context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
+    may_delete_all = context.allows(Operation.DELETE, Resource.CLUSTER, log=False)
+    error = None if may_delete_all else denial(context, Operation.DELETE, Resource.TOPIC, name)
+    if not may_delete_all and not context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
         return DeletedTopic(*reference, error or denial(context, Operation.DESCRIBE, Resource.TOPIC, name))
     if topic is None:
         missing = UnknownTopicOrPartition(f"The topic '{name}' does not exist.")

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource
-from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.error_responses import error_response_in_steps
@@ -22,7 +21,7 @@ from ottla.errors import (
     KafkaError,
     TransactionalIdAuthorizationFailed,
 )
-from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC, TopicPartition, parse_uuid
+from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, parse_uuid
 from ottla.protocol.messages.find_coordinator import Coordinator, FindCoordinatorRequest, FindCoordinatorResponse
 
 BATCHES_FROM_VERSION: Final = 4

@@ -16,6 +16,7 @@ from ottla.acls import Operation, Resource
 from ottla.broker.metadata.image import TopicImage
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import encode_topic, topic_cache
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
@@ -67,7 +68,8 @@ def handle(request: MetadataRequest, context: RequestContext) -> Steps[MetadataR
         creates = request.allow_auto_topic_creation and broker.config.auto_create_topics_enable
         response.topics = yield from _encode(_by_name(names, context, missing, creates=creates), request, context)
         if missing and creates:
-            yield from broker.metadata.auto_create_topics_in_steps(name for name in missing if name != METADATA_TOPIC)
+            change = broker.metadata.auto_create_topics_in_steps(name for name in missing if name != METADATA_TOPIC)
+            yield from audit.audited(context, change, audit.created_topics)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)
     return response

@@ -18,6 +18,7 @@ from ottla.broker.groups.streams.tasks import Task, TaskOffsets, read_tasks, tas
 from ottla.broker.groups.streams.topology import Topology, check_size
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.runtime.time_slices import Steps
+from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.handlers.create_topics import over_quota, unauthorized
 from ottla.dialects.kafka.handlers.group_rows import client_host
 from ottla.dialects.kafka.responses import RequestContext
@@ -55,7 +56,8 @@ def _create(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, 
     try:
         throttled = yield from over_quota(topics, context, may_reject=True)
         admitted = [topic for topic in topics if topic.name not in throttled]
-        committed = yield from context.broker.metadata.create_topics_in_steps(admitted)
+        change = context.broker.metadata.create_topics_in_steps(admitted)
+        committed = yield from audit.audited(context, change, audit.created_topics)
     except KafkaError as error:
         return {topic.name: error for topic in topics}
     return throttled | {

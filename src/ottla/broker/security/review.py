@@ -1,0 +1,71 @@
+"""Warn when stored metadata and the configuration together protect less than either suggests."""
+
+from __future__ import annotations
+
+import logging
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from ottla.broker.metadata.controller import MetadataController
+from ottla.broker.metadata.image import MetadataView
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.broker_settings import broker_setting, is_security_setting
+from ottla.config.effects import ignored_settings
+from ottla.model import METADATA_TOPIC
+
+_STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")
+
+_log = logging.getLogger(__name__)
+
+
+def review_security(metadata: MetadataController) -> None:
+    """Log the findings at startup, and new ones after each change of the broker's dynamic settings."""
+    for finding in _stored_findings(metadata.view, metadata.settings.values):
+        _log.warning("%s", finding)
+    reported: set[str] = set()
+
+    def review(config: BrokerConfig) -> None:
+        nonlocal reported
+        findings = set(_dynamic_findings(config))
+        for finding in sorted(findings - reported):
+            _log.warning("%s", finding)
+        reported = findings
+
+    metadata.settings.watch(review)
+
+
+def _stored_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
+    has_authorizer = config.text("authorizer.class.name")
+    if len(view.access_rules) and not has_authorizer:
+        yield "the stored ACLs are not enforced, because authorizer.class.name is not set: all access is allowed"
+    if not any(view.scram_users):
+        return
+    if not any(listener.uses_sasl for listener in config.listeners):
+        yield "the stored SCRAM users are not used, because none of the listeners has SASL"
+    from pathlib import Path  # slow to import at startup
+
+    for directory in filter(None, (config.text("metadata.log.dir"), *config.log_dirs)):
+        path = Path(directory, f"{METADATA_TOPIC}-0").absolute()
+        with suppress(OSError):
+            if all(os.stat(one).st_mode & stat.S_IXOTH for one in (path, *path.parents)):
+                yield f"other users of this machine can read the stored credentials; run: chmod o-rwx {path}"
+
+
+def _dynamic_findings(config: BrokerConfig) -> Iterator[str]:
+    static = config.static.raw
+    changed = {
+        key: setting.name
+        for key, text in config.raw.items()
+        if static.get(key) != text
+        and (setting := broker_setting(key)) is not None
+        and (is_security_setting(setting.name) or setting.name in _STATIC_ONLY)
+    }
+    ignored = ignored_settings(config.raw, config.listeners) if changed else []
+    for key, name in changed.items():
+        if key in ignored or name in _STATIC_ONLY:
+            yield f"the dynamic setting {key} has no effect here"
+        elif key in static or name in static:
+            yield f"the dynamic setting {key} overrides the broker's configuration; see `ottla configs get broker`"

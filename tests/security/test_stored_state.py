@@ -1,0 +1,21 @@
+"""Stored credentials are private, and stored protection that is not in force is reported."""
+
+from ottla.acls import Acl, Operation, Resource
+from ottla.client.sync import Admin
+from ottla.testing.cluster import broker_in_thread
+from tests.support.acls import AS_SUPER_USER
+
+
+def test_a_restart_reports_unused_acls_and_credentials(tmp_path, caplog):
+    def settings(password):
+        return {"ottla.scram.initial.users": f"SCRAM-SHA-256=[name=ann,password={password}]", "log.dirs": str(tmp_path)}
+
+    with broker_in_thread(settings("old") | AS_SUPER_USER) as running, Admin(running.address) as admin:
+        admin.create_acls([Acl("User:ann", Operation.READ, Resource.TOPIC, "a")])
+    assert (tmp_path / "__cluster_metadata-0").stat().st_mode & 0o077 == 0
+    for password in ("old", "new"):
+        caplog.clear()
+        with broker_in_thread(settings(password)):
+            warnings = str([record.message for record in caplog.records if record.levelname == "WARNING"])
+        assert "authorizer.class.name is not set" in warnings
+        assert ("ottla.scram.initial.users is not applied" in warnings) == (password == "new")
