@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from ottla.model import format_uuid
 from ottla.protocol.apis import API
@@ -24,17 +24,23 @@ INTERNAL = (
     "control_records",
     "group_records",
     "metadata_records",
-    "principal",
-    "producer_snapshot",
-    "quorum_state",
-    "remote_log_records",
     "share_group_records",
     "share_state_records",
     "streams_group_records",
-    "streams_subscription",
-    "transaction_index",
     "transaction_records",
 )
+UNDECLARED = {
+    "AbortedTxn",
+    "DefaultPrincipalData",
+    "ProducerSnapshot",
+    "QuorumStateData",
+    "RemoteLogSegmentMetadataRecord",
+    "RemoteLogSegmentMetadataSnapshotRecord",
+    "RemoteLogSegmentMetadataUpdateRecord",
+    "RemotePartitionDeleteMetadataRecord",
+    "SubscriptionInfoData",
+}
+"""Kafka's schemas that Ottla never reads, or that `storage` reads with its own code."""
 
 Json = dict[str, Any]
 
@@ -49,7 +55,7 @@ def lines(name: str) -> Iterator[Json]:
 @cache
 def schemas() -> list[Json]:
     with gzip.open(DATA / "schemas.json.gz", "rt", encoding="utf-8") as file:
-        return cast("list[Json]", json.load(file))
+        return [schema for schema in json.load(file) if schema["name"] not in UNDECLARED]
 
 
 @cache
@@ -70,7 +76,8 @@ def golden_cases(name: str) -> dict[str, list[Json]]:
     """The cases of one golden file by message."""
     cases: dict[str, list[Json]] = defaultdict(list)
     for case in lines(name):
-        cases[case["msg"]].append(case)
+        if case["msg"] not in UNDECLARED:
+            cases[case["msg"]].append(case)
     return cases
 
 

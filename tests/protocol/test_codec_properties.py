@@ -84,7 +84,6 @@ VARIED = (
     "PartitionChangeRecord",
     "ProduceRequest",
     "ProduceResponse",
-    "ProducerSnapshot",
     "RegisterBrokerRecord",
     "RequestHeader",
     "ShareFetchResponse",

@@ -83,7 +83,7 @@ def test_commits_outlive_a_restart(bench: Bench) -> None:
 def test_somebody_in_no_group_makes_one_that_is_empty(bench: Bench) -> None:
     bench.commit(("t", 0, 1))
     group = bench.group()
-    assert (group.state_name, group.protocol_type, group.is_simple) == ("Empty", "", True)
+    assert (group.state_name, group.protocol_type) == ("Empty", "")
 
 
 def test_the_empty_group_id_is_good_enough_for_offsets(bench: Bench) -> None:

@@ -144,9 +144,17 @@ def test_changes_are_announced_once_with_what_they_are() -> None:
     controller.listen(changes)
     controller.create_topics([NewTopic("a", configs=[("retention.ms", "5")]), NewTopic("b")])
     controller.create_partitions([GrownTopic("a", 5)])
-    controller.alter_configs([ConfigAlteration(ResourceType.TOPIC, "b", [("retention.ms", 0, "9")])])
-    controller.alter_configs([ConfigAlteration(ResourceType.BROKER, "", [("log.retention.ms", 0, "9")])])
-    controller.alter_configs([ConfigAlteration(ResourceType.GROUP, "g", [("consumer.session.timeout.ms", 0, "50000")])])
+    run_to_completion(
+        controller.alter_configs_in_steps([ConfigAlteration(ResourceType.TOPIC, "b", [("retention.ms", 0, "9")])])
+    )
+    run_to_completion(
+        controller.alter_configs_in_steps([ConfigAlteration(ResourceType.BROKER, "", [("log.retention.ms", 0, "9")])])
+    )
+    run_to_completion(
+        controller.alter_configs_in_steps(
+            [ConfigAlteration(ResourceType.GROUP, "g", [("consumer.session.timeout.ms", 0, "50000")])]
+        )
+    )
     controller.delete_topics([TopicReference("a")])
     assert changes.seen == [
         (["a", "b"], [], []),
@@ -321,12 +329,20 @@ def take_step(controller: LocalController, step: str, name: str, number: int) ->
         case "grow":
             controller.create_partitions([GrownTopic(name, number)])
         case "set":
-            controller.alter_configs([ConfigAlteration(ResourceType.TOPIC, name, [("segment.ms", 0, str(number))])])
+            run_to_completion(
+                controller.alter_configs_in_steps(
+                    [ConfigAlteration(ResourceType.TOPIC, name, [("segment.ms", 0, str(number))])]
+                )
+            )
         case "unset":
-            controller.alter_configs([ConfigAlteration(ResourceType.TOPIC, name, [("retention.ms", 1, None)])])
+            run_to_completion(
+                controller.alter_configs_in_steps(
+                    [ConfigAlteration(ResourceType.TOPIC, name, [("retention.ms", 1, None)])]
+                )
+            )
         case "broker":
             change = ("log.retention.ms", 0, str(number))
-            controller.alter_configs([ConfigAlteration(ResourceType.BROKER, "", [change])])
+            run_to_completion(controller.alter_configs_in_steps([ConfigAlteration(ResourceType.BROKER, "", [change])]))
         case "id":
             run_to_completion(controller.next_producer_id())
         case "append":

@@ -14,7 +14,6 @@ from ottla.protocol.internal.control_records import ControlRecordTypeSchema, End
 from ottla.protocol.internal.framing import CoordinatorRecord, RawCoordinatorRecord, RawRecord
 from ottla.protocol.internal.group_records import OffsetCommitKey
 from ottla.protocol.internal.metadata_records import FeatureLevelRecord, NoOpRecord
-from ottla.protocol.internal.principal import DefaultPrincipalData
 from tests.protocol.kafka_data import Json, Shown, lines, message_types
 
 CASES = list(lines("record_frames.jsonl.gz"))
@@ -24,18 +23,11 @@ def of_kind(*kinds: str) -> list[Json]:
     return [case for case in CASES if case["kind"] in kinds]
 
 
-@pytest.mark.parametrize(
-    ("kind", "decode_record"),
-    [
-        ("metadata-record", framing.decode_metadata_record),
-        ("remote-log-metadata-record", framing.decode_remote_log_record),
-    ],
-)
-def test_metadata_records(kind: str, decode_record: Callable[[bytes], object]) -> None:
-    for case in of_kind(kind):
+def test_metadata_records() -> None:
+    for case in of_kind("metadata-record"):
         data = bytes.fromhex(case["hex"])
 
-        record = decode_record(data)
+        record = framing.decode_metadata_record(data)
 
         assert isinstance(record, message_types()[case["name"]]), case
         assert Shown(record, case["v"]).json == case["json"], case
@@ -82,15 +74,6 @@ def test_control_records() -> None:
             assert Shown(record, case["v"]).json == case["json"], case
             assert encode(record, case["v"]) == value, case
         assert framing.encode_versioned(framing.decode_versioned(ControlRecordTypeSchema, key), 0) == key, case
-
-
-def test_principals() -> None:
-    for case in of_kind("principal"):
-        data = bytes.fromhex(case["hex"])
-        principal = framing.decode_versioned(DefaultPrincipalData, data)
-        assert (principal.type, principal.name) == (case["type"], case["name"]), case
-        assert principal.token_authenticated == case["tokenAuthenticated"], case
-        assert framing.encode_versioned(principal, 0) == data, case
 
 
 def test_unknown_metadata_records_are_kept_as_they_are() -> None:

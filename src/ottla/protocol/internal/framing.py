@@ -1,10 +1,9 @@
 """The type and version prefixes of stored records.
 
-* Records of the metadata log and of remote log metadata: three varints (frame version, record type, version), then the
-  message. No key.
+* Records of the metadata log: three varints (frame version, record type, version), then the message. No key.
 * Records of the group, transaction and share coordinators: a key with its record type (int16) in front, a value with
   its version (int16) in front. A null value is a tombstone.
-* Consumer subscriptions and assignments, and forwarded principals: the version (int16) in front.
+* Consumer subscriptions and assignments: the version (int16) in front.
 
 Types and versions that are not known come back as `RawRecord` and `RawCoordinatorRecord` with their bytes, so that a
 state machine can carry them unread. Control records' bodies have nothing in front: plain `codec` serves them.
@@ -54,7 +53,7 @@ class RawCoordinatorRecord(NamedTuple):
 
 
 def encode_metadata_record(record: Message, version: int) -> bytes:
-    """Return a record of `__cluster_metadata`, or of remote log metadata, with its frame."""
+    """Return a record of `__cluster_metadata` with its frame."""
     writer = Writer()
     writer.unsigned_varint(METADATA_FRAME_VERSION)
     writer.unsigned_varint(_record_type(record))
@@ -64,15 +63,6 @@ def encode_metadata_record(record: Message, version: int) -> bytes:
 
 def decode_metadata_record(data: bytes | memoryview) -> Message | RawRecord:
     """Return a record of `__cluster_metadata`. Raises `DecodeError` for another frame version or corrupt data."""
-    return _decode_framed("metadata_records", data)
-
-
-def decode_remote_log_record(data: bytes | memoryview) -> Message | RawRecord:
-    """Return a record of `__remote_log_metadata`. Raises as `decode_metadata_record`."""
-    return _decode_framed("remote_log_records", data)
-
-
-def _decode_framed(module: str, data: bytes | memoryview) -> Message | RawRecord:
     reader = Reader(data, 0)
     try:
         frame_version = reader.unsigned_varint()
@@ -81,7 +71,7 @@ def _decode_framed(module: str, data: bytes | memoryview) -> Message | RawRecord
         raise DecodeError("the record ends within its frame") from None
     if frame_version != METADATA_FRAME_VERSION:
         raise DecodeError(f"unsupported record frame version {frame_version} (expected {METADATA_FRAME_VERSION})")
-    cls = _types(module).get(record_type)
+    cls = _types("metadata_records").get(record_type)
     if cls is None or version not in cls.SCHEMA.versions:
         return RawRecord(record_type, version, bytes(data))
     return decode(cls, version, data, reader.position)
@@ -93,7 +83,7 @@ def encode_coordinator_key(key: Message) -> bytes:
 
 
 def encode_versioned(message: Message, version: int) -> bytes:
-    """Return a message with its version in front: a coordinator's value, a subscription, an assignment, a principal."""
+    """Return a message with its version in front: a coordinator's value, a subscription or an assignment."""
     return version.to_bytes(INT16_BYTES, "big") + encode(message, version)
 
 

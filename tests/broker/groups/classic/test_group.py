@@ -10,7 +10,6 @@ from ottla.broker.groups.classic.group import (
     ClassicGroup,
     ClassicMember,
     ClassicState,
-    format_transitions,
     subscribed_topics,
 )
 from ottla.broker.groups.classic.requests import AssignmentProtocol
@@ -42,13 +41,6 @@ def group_of(*members: ClassicMember, state: ClassicState = STABLE) -> ClassicGr
     group.protocol_name = group.choose_protocol() if members else None
     group.state = state
     return group
-
-
-def test_the_table_of_states_prints() -> None:
-    lines = format_transitions().splitlines()
-
-    assert len(lines) == len(TRANSITIONS) == 7
-    assert lines[0].split() == ["Empty", "a", "member", "joins,", "changes", "or", "goes", "PreparingRebalance"]
 
 
 def test_every_state_but_dead_can_be_left_and_reached() -> None:

@@ -92,15 +92,6 @@ HEARTBEAT_REFUSALS: Final[dict[ClassicState, type[KafkaError]]] = {
 """Heartbeat errors by state. CompletingRebalance has none, because consumers may heartbeat early."""
 
 
-def format_transitions() -> str:
-    """Return the transition table as text."""
-    width = max(len(state) for state in ClassicState)
-    event_width = max(len(event) for event in ClassicEvent)
-    return "\n".join(
-        f"{state:{width}}  {event:{event_width}}  {following}" for (state, event), following in TRANSITIONS.items()
-    )
-
-
 @dataclass(slots=True, eq=False)
 class ClassicMember:
     """A member with its metadata, assignment and waiting requests."""
@@ -203,11 +194,6 @@ class ClassicGroup:
     @property
     def uses_consumer_protocol(self) -> bool:
         return self.protocol_type == CONSUMER_PROTOCOL_TYPE
-
-    @property
-    def is_simple(self) -> bool:
-        """True for a group that only ever committed offsets."""
-        return self.is_empty and not self.protocol_type and not self.pending_joins
 
     def is_subscribed_to(self, topic: str) -> bool:
         if self.subscribed_topics is None:
