@@ -59,7 +59,8 @@ class Conversation:
         self.bench = bench
         self.channel = RecordingCarrier()
         context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))
-        self.session = KafkaSession(Router(), context, self.channel, FrameReader(ReceiveBuffers()))
+        self.router = Router()
+        self.session = KafkaSession(self.router, context, self.channel, FrameReader(ReceiveBuffers()))
         self.client = ClientConnection("test")
 
     def frame(self, key: ApiKey, version: int, request: Message, *, expects_response: bool = True) -> bytes:

@@ -16,6 +16,8 @@ import pytest
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import TimeSlices
+from ottla.dialects.kafka.admission import Interceptor
+from ottla.dialects.kafka.cluster_gate import run_handler
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
@@ -699,3 +701,38 @@ def test_what_was_read_for_a_lost_connection_is_given_back(begin: Begin, tmp_pat
 
     opened = [os.readlink(link) for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
     assert not [path for path in opened if str(tmp_path) in path and f"/{TOPIC}-" in path]
+
+
+class Hold(Interceptor):
+    """Yields one wait per request, without checking afterwards that it has ended."""
+
+    def __init__(self, talk):
+        self.resumers = []
+        talk.router.admission.attach(self)
+
+    def on_request(self, exchange):
+        yield self.resumers.append
+        return (yield from run_handler(exchange))
+
+
+def test_a_wait_in_the_first_step_holds_back_later_requests(talk):
+    hold = Hold(talk)
+    talk.send(talk.frame(ApiKey.METADATA, 12, MetadataRequest()))
+    assert talk.channel.is_reading
+    talk.send(talk.frame(ApiKey.METADATA, 12, MetadataRequest()))
+    assert not talk.channel.is_reading
+    assert (len(hold.resumers), talk.answers()) == (1, [])
+    hold.resumers[0]()
+    hold.resumers[1]()
+    assert len(talk.answers()) == 2
+    assert talk.channel.is_reading
+
+
+def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(talk, tmp_path):
+    talk.send(talk.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES), acks=1)))
+    hold = Hold(talk)
+    talk.send(talk.frame(ApiKey.FETCH, 12, fetch()))
+    talk.session.lost()
+    hold.resumers[0]()
+    talk.bench.controller.delete_topics([TopicReference(name=TOPIC)])
+    assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path]

@@ -87,6 +87,7 @@ class KafkaSession:
         "_is_closed",
         "_is_exclusive",
         "_is_finishing",
+        "_is_waiting",
         "_is_yielding",
         "_mute",
         "_out",
@@ -114,6 +115,7 @@ class KafkaSession:
         self._time_slices = context.broker.time_slices
         self._is_yielding = False  # until the next event-loop iteration
         self._work: DeferredResponse | None = None  # of the request that is processed in steps
+        self._is_waiting = False  # those steps have only waited so far
         self._mute: Timer | None = None  # ends the throttle time
         self._delay: Timer | None = None  # ends the delay of the last request's response
         self._is_exclusive = False  # the request in progress is not pipelined
@@ -215,9 +217,11 @@ class KafkaSession:
         reader = self._reader
         self._flush()
         reader.hold()
+        # Pausing the socket would cost two system calls in each short wait.
+        is_busy = self._work is not None and (not self._is_waiting or reader.pending_bytes > 0)
         if self._is_closed:
             reader.close()
-        elif self._is_yielding or self._work is not None or self._mute is not None or reader.pending_bytes > HELD_BYTES:
+        elif self._is_yielding or is_busy or self._mute is not None or reader.pending_bytes > HELD_BYTES:
             self._channel.pause_reading()  # also keeps end of input from overtaking the buffered requests
         elif self._is_exclusive and not reader.pending_bytes:
             self._channel.resume_reading()  # to notice a disconnect during the wait
@@ -395,12 +399,14 @@ class KafkaSession:
     def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
         """Pass on the handler's waits. If it never offers to end a time slice, its response is encoded at once."""
         result: Settled = None
+        self._is_waiting = True
         try:
             while wait is not None:
                 yield wait
                 wait = next(steps)
         except StopIteration as end:
             result = end.value
+        self._is_waiting = False
         if wait is None:
             result = yield from steps
         elif isinstance(result, Message):
@@ -433,6 +439,8 @@ class KafkaSession:
         if self._is_closed:
             if isinstance(result, DeferredResponse):
                 _discard(exchange, result)
+            else:
+                _release(_frame_of(exchange, result))
         elif isinstance(result, DeferredResponse) and not result.is_complete:
             self._wait_for(exchange, route, result, slot or self._new_slot(exchange))
         elif slot is None:
