@@ -47,7 +47,7 @@ async def test_share_state_is_pruned_once_the_disk_has_space(world, client):
     worker, (partition,) = await share_worker(world, client, 1)
     await worker.acknowledge(partition, (await worker.retry(worker.acquire, [partition], 10))[partition])
     world.device.capacity_bytes = 0
-    await world.loop.leap(HOUR)
+    await asyncio.sleep(6 * MINUTE)
     assert "cannot prune __share_group_state-0" in problems(world)
     world.device.heal()
     await asyncio.sleep(2)

@@ -77,6 +77,7 @@ class Disk(MemoryFileSystem):
         device = self.device
         if not self.is_detached:
             device.operations += 1
+            device.trace("file:", operation, path)
             if trigger := device.triggers.pop(device.operations, None):
                 trigger()
         if self.is_detached:
