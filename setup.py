@@ -54,6 +54,7 @@ COMPILED: Final = (
     "storage/log/producer_append.py",
     "storage/log/producer_state.py",
     "storage/log/reader.py",
+    "storage/log/resume_points.py",
     "storage/log/roll_limits.py",
     "storage/log/segment.py",
     "storage/log/segment_list.py",

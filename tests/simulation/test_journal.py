@@ -1,8 +1,11 @@
-"""The simulation passes with the journal, and fails if any step that makes it durable is removed."""
+"""The simulation passes with the journal, and fails if its sync or its replay is removed."""
+
+from unittest.mock import patch
 
 import pytest
 
 from ottla.storage.journal.replay import _Replay
+from ottla.storage.log import resume_points
 from tests.simulation.audit import Auditor
 from tests.simulation.disk import DiskFile
 from tests.simulation.model import Violation
@@ -32,7 +35,8 @@ def simulate(seed):
         await auditor.create("b", 2, {"segment.ms": 6_000, "retention.ms": 10_000 if seed % 3 == 2 else -1})
         await power_cuts(world, auditor)
 
-    World(seed, settings=SETTINGS | {"ottla.journal.bytes": 262_144 if seed % 2 else 32_768}).run(scenario)
+    with patch.multiple(resume_points, INTERVAL_BYTES=200, _INTERVAL_BYTES_PER_PRODUCER=0):  # unless it is compiled
+        World(seed, settings=SETTINGS | {"ottla.journal.bytes": 262_144 if seed % 2 else 32_768}).run(scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -203,6 +203,7 @@ class LogLoader:
             location.directory in self._synced,
             location.acknowledged_offset,
             location.directory.may_have_holes,
+            uses_resume_points=True,
         )
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
         self.journals.attach(log)

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
 from ottla.testing.faults import PowerCut
@@ -122,3 +123,10 @@ def test_an_unreadable_journal_stops_the_startup(crashed, position, message):
     with pytest.raises(DirectoryError, match=message):
         Storage(disk)
     assert disk.exists(JOURNAL)
+
+
+def test_corruption_before_a_journaled_record_is_not_taken_for_a_torn_tail(crashed):
+    disk, _ = crashed
+    flip(disk, segment(A), -3)
+    with pytest.raises(CorruptLog):
+        Storage(disk).manager.log(A)

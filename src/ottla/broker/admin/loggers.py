@@ -73,6 +73,7 @@ MODULES: Final = (
     "ottla.storage.jafka.log",
     "ottla.storage.jafka.manager",
     "ottla.storage.jafka.topic_log",
+    "ottla.storage.journal.journals",
     "ottla.storage.journal.replay",
     "ottla.storage.journal.writer",
     "ottla.storage.kraft.log",

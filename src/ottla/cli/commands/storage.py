@@ -13,9 +13,11 @@ import click
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import UNKNOWN, count_text, print_json, print_line, print_table, say, say_error
 from ottla.errors import KafkaStorageError
-from ottla.model import METADATA_TOPIC
+from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.storage.journal.replay import replay_journal
 from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, LogDirectory
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.tools.completeness import find_missing
@@ -73,7 +75,8 @@ def verify(directory: Path, as_json: bool) -> None:
     paths = _partitions(directory)
     filesystem = read_only_filesystem()
     with _locked(filesystem, directory):
-        findings = [finding for path in paths for finding in verify_partition(filesystem, path)]
+        findings, _ = _replay_journal(filesystem, directory)
+        findings += [finding for path in paths for finding in verify_partition(filesystem, path)]
         findings += _find_missing(filesystem, directory)
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
@@ -97,9 +100,9 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
     """
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
-    findings: list[Finding] = []
     paths = _partitions(directory)
     with _locked(filesystem, directory):
+        findings, journaled_offsets = _replay_journal(filesystem, directory)
         missing = _find_missing(filesystem, directory)
         errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
         log_directory = LogDirectory(filesystem, str(directory))
@@ -109,7 +112,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
             try:
                 if partition.topic == METADATA_TOPIC and not cut_metadata:
                     _check_metadata(filesystem, path)
-                durable_offset = durable_offsets.get(partition, 0)
+                durable_offset = max(durable_offsets.get(partition, 0), journaled_offsets.get(partition, 0))
                 findings += repair_partition(filesystem, path, durable_offset, was_clean=was_clean, is_dry_run=dry_run)
             except (KafkaStorageError, OSError) as error:
                 errors.append(f"{path} was not repaired: {error}")
@@ -120,6 +123,17 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     for message in errors:
         say_error(message)
     sys.exit(1 if errors else 0)
+
+
+def _replay_journal(filesystem: FileSystem, directory: Path) -> tuple[list[Finding], dict[TopicPartition, int]]:
+    """Return the journal's problems, and the end offsets that it shows to be durable."""
+    log_directory = LogDirectory(filesystem, str(directory))
+    try:
+        replayed = replay_journal(filesystem, log_directory, [log_directory])
+    except DirectoryError as error:
+        raise click.ClickException(str(error)) from None
+    findings = [] if replayed.problem is None else [Finding(str(directory / JOURNAL), replayed.problem)]
+    return findings, replayed.end_offsets
 
 
 def _check_metadata(filesystem: FileSystem, path: str) -> None:

@@ -12,7 +12,8 @@ OFFSET_DIGITS: Final = 20
 _MAX_OFFSET: Final = 2**63 - 1
 _LOG_FILE: Final = (
     r"(?:[0-9]{20}(?:\.(?:log|index|timeindex|txnindex|snapshot|jafka)|-[0-9]{10}\.checkpoint)"
-    r"|partition\.metadata|leader-epoch-checkpoint|quorum-state|recovery-point|flush-failed|corrupt|jafka\.positions)"
+    r"|partition\.metadata|leader-epoch-checkpoint|quorum-state|recovery-point|flush-failed|corrupt"
+    r"|resume-points|jafka\.positions)"
     r"(?:\.(?:deleted|cleaned|swap|tmp))*|(?:moved|probe)(?:\.tmp)+"
 )
 

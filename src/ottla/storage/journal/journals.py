@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
+from ottla.health import Problem
 from ottla.model import ZERO_TOPIC_ID
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.journal.file import read_quorum_epoch
@@ -16,6 +18,8 @@ from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.logdir.directory import LogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
+
+_log = logging.getLogger(__name__)
 
 
 class Journals:
@@ -48,7 +52,12 @@ class Journals:
     def _replay(self, directory: LogDirectory) -> None:
         from ottla.storage.journal.replay import replay_journal  # not needed after a clean shutdown
 
-        replay_journal(self._context.filesystem, directory, self._registry.all_directories)
+        replayed = replay_journal(self._context.filesystem, directory, self._registry.all_directories)
+        for partition, end_offset in replayed.end_offsets.items():
+            self._registry.location(partition).acknowledged_offset = end_offset
+        if replayed.problem is not None:
+            path = f"{directory.path}/{FILE_NAME}"
+            self._context.health.report(Problem("data-loss", path, f"{path} {replayed.problem}"), _log)
 
     def attach(self, log: PartitionLog) -> None:
         """Connect a log that was just opened or moved to its directory's journal."""

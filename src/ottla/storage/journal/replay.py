@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from ottla.model import TopicId, TopicPartition
+from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import mark_failed_flush
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space
 from ottla.storage.journal.file import NO_EPOCH, partition_paths, read_quorum_epoch, remove_journal, sync_deleted
@@ -29,21 +29,23 @@ from ottla.storage.log.segment import DELETED_SUFFIX, LOG_SUFFIX, format_offset
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LogDirectory
 from ottla.storage.partitions.future_log import segment_bases, valid_prefix
+from ottla.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 
 UNAPPLIED_SUFFIX: Final = ".unapplied"
+_MAX_LISTED: Final = 5
 _MANY_SEGMENTS: Final = 256
 """Above this, one sync of the volume is faster than one per file."""
 
 
 @dataclass
 class Replayed:
-    """The outcome of a replay. With `problems`, acknowledged records may be missing and the journal was set aside."""
+    """The outcome of a replay. With a `problem`, acknowledged records may be missing and the journal was set aside."""
 
-    end_offsets: dict[tuple[TopicPartition, TopicId], int] = field(default_factory=dict)
+    end_offsets: dict[TopicPartition, int] = field(default_factory=dict)
     restored_bytes: int = 0
-    problems: list[str] = field(default_factory=list)
+    problem: str | None = None
 
 
 @dataclass
@@ -58,7 +60,7 @@ class _Extent:
 class _Target(NamedTuple):
     """An existing segment and its entries."""
 
-    owner: tuple[TopicPartition, TopicId]
+    partition: TopicPartition
     directory: str
     base_offset: int
     extents: list[_Extent]
@@ -90,6 +92,7 @@ class _Replay:
         self._filesystem = filesystem
         self._directory = directory
         self._result = Replayed()
+        self._problems: list[str] = []
         self._deleted_paths: list[str] = []
 
     def run(self, path: str, quorum_epoch: int) -> Replayed:
@@ -97,22 +100,24 @@ class _Replay:
         with closing(filesystem.open(path)) as file:
             header = read_header(file)
             frames = read_frames(file, header)
-            result.problems += _find_gaps(frames, file.size())
+            self._problems += _find_gaps(frames, file.size())
         targets = list(self._find_targets(frames))
         is_clean = filesystem.exists(f"{self._directory.path}/{CLEAN_SHUTDOWN}")
         if quorum_epoch in (header.quorum_epoch, NO_EPOCH) and not is_clean:
             for target in targets:
                 self._restore(target)
         elif not all(map(self._is_intact, targets)):
-            result.problems.append("another broker has used the directory since, and its segments differ")
+            self._problems.append("another broker has used the directory since, and its segments differ")
         self._sync(targets)
         if result.restored_bytes:
-            _log.warning("%s: restored %d bytes of segments", path, result.restored_bytes)
-        if result.problems:
+            _log.warning("%s: replayed %d bytes that segments lack", path, result.restored_bytes)
+        if self._problems:
             kept = f"{path}.{header.journal_id.hex()}{UNAPPLIED_SUFFIX}"
             filesystem.rename(path, kept)
-            for problem in result.problems:
-                _log.error("%s was not fully replayed and is kept as %s: %s", path, kept, problem)
+            causes = "; ".join(self._problems[:_MAX_LISTED])
+            result.problem = (
+                f"cannot be fully replayed, so records may be missing ({causes}); recovery keeps it as {kept}"
+            )
         remove_journal(filesystem, self._directory.path)
         return result
 
@@ -121,7 +126,7 @@ class _Replay:
         for (key, base_offset), extents in _merge_entries(frames).items():
             partition, topic_id = decode_key(key)
             for directory in partition_paths(self._directory, partition, topic_id):
-                target = _Target((partition, topic_id), directory, base_offset, extents)
+                target = _Target(partition, directory, base_offset, extents)
                 if self._filesystem.exists(target.path) and read_topic_id(self._filesystem, directory) == topic_id:
                     yield target
                     break
@@ -138,12 +143,13 @@ class _Replay:
                 if found == extent.data:
                     _write_again(file, found, extent.position)
                 elif extent.position > file.size() or self._has_other_records(target, extent, found):
-                    self._result.problems.append(f"{target.path} does not continue at byte {extent.position}")
+                    self._problems.append(f"{target.path} does not continue at byte {extent.position}")
                     return
                 else:
                     file.pwrite(bytes(extent.data), extent.position)
                     self._result.restored_bytes += len(extent.data)
-                self._result.end_offsets[target.owner] = extent.end_offset
+                if target.directory == self._directory.partition_path(target.partition):
+                    self._result.end_offsets[target.partition] = extent.end_offset
 
     def _has_other_records(self, target: _Target, extent: _Extent, found: bytes) -> bool:
         """True if valid batches have taken the extent's place, as in a copy that was made while the broker ran."""
@@ -162,8 +168,9 @@ class _Replay:
         for target in targets:
             try:
                 self._filesystem.sync_file(target.path)
-            except OSError:
-                mark_failed_flush(self._filesystem, target.directory, target.base_offset)
+            except OSError as error:
+                if not isinstance(error, SyncNotStarted):
+                    mark_failed_flush(self._filesystem, target.directory, target.base_offset)
                 raise
 
 

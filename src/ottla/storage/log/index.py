@@ -149,9 +149,25 @@ class _IndexFile(ABC):
     def sanity_check(self) -> None:
         """Raise `CorruptIndex` if Kafka's sanity check would fail."""
 
-    def clear(self) -> None:
+    def encode_from(self, slot: int) -> bytes:
+        """Return the entries from `slot` on in file format, without copying the earlier ones."""
+        start, added = slot * self._entry_bytes, self._added
+        if added is None or start <= len(self._stored):
+            return self._stored[start:] + (b"" if added is None else added.getvalue())
+        tail = BytesWriter()
+        at: i64 = start - len(self._stored)
+        while at < len(added):
+            tail.append(added[at])
+            at += 1
+        return tail.getvalue()
+
+    def restore(self, entries: bytes) -> None:
+        """Replace the entries with the result of `encode_from(0)`."""
         self._is_dirty = True
-        self._replace(b"")
+        self._replace(entries)
+
+    def clear(self) -> None:
+        self.restore(b"")
 
     def unload(self) -> None:
         """Free the entries until the next `load`."""

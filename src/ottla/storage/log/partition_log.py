@@ -43,6 +43,7 @@ from ottla.storage.log.pending_flush import PendingFlush
 from ottla.storage.log.producer_append import ProducerAppend
 from ottla.storage.log.producer_state import BatchMetadata, ProducedBatch, ProducerStates, encode_snapshot, follows
 from ottla.storage.log.reader import read_segments
+from ottla.storage.log.resume_points import ResumeWriter
 from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
@@ -95,6 +96,7 @@ class PartitionLog:
         "pending_flush",
         "producers",
         "rename_lock",
+        "resume_writer",
         "truncated_bytes",
     )
 
@@ -139,6 +141,7 @@ class PartitionLog:
         self.is_moving = False
         """True during a move to another log directory; the cleaner must not rewrite segments."""
         self.journal: JournalLink | None = None
+        self.resume_writer: ResumeWriter | None = None
         self.pending_flush = PendingFlush()
         self._context = context
         self._segments = SegmentList(segments)
@@ -562,6 +565,8 @@ class PartitionLog:
             work.add_last(partial(self.on_synced, self.log_end_offset))
         if self.journal is not None:
             self.journal.begin_flush()
+        if self.resume_writer is not None:
+            self.resume_writer.take(self.active, self.producers)
         return work
 
     def end_flush(self, work: FlushWork, error: BaseException | None) -> None:
@@ -578,6 +583,8 @@ class PartitionLog:
             self.pending_flush.has_epoch = True
         else:
             self.flushed_offset = max(self.flushed_offset, end_offset)
+            if self.resume_writer is not None and self.failure is None and not self.is_moving:
+                self.resume_writer.store(self.directory)
         if self._context.syncs_appends and self.failure is None:
             self.mark_durable(end_offset)
 

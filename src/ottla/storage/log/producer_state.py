@@ -455,6 +455,24 @@ def decode_snapshot(data: bytes | bytearray) -> list[ProducerState]:
     return [_decode_entry(entry) for entry in _SNAPSHOT_ENTRY.iter_unpack(entries)]
 
 
+def encode_retained(states: Iterable[ProducerState]) -> bytes:
+    """Return all retained batches, of which a snapshot has only each producer's last."""
+    batches = [state.packed_batches for state in states]
+    return b"".join([bytes(map(len, batches)), *batches])
+
+
+def decode_retained(snapshot: bytes, retained: bytes) -> list[ProducerState]:
+    """Decode a snapshot and the matching result of `encode_retained`. Raises `CorruptSnapshot`."""
+    states = decode_snapshot(snapshot)
+    position = len(states)
+    for state, size_bytes in zip(states, retained, strict=False):
+        state.packed_batches = retained[position : position + size_bytes]
+        position += size_bytes
+    if position != len(retained):
+        raise CorruptSnapshot(f"the retained batches have {len(retained)} bytes (expected {position})")
+    return states
+
+
 def _decode_entry(entry: tuple[int, int, int, int, int, int, int, int]) -> ProducerState:
     producer_id, epoch, last_sequence, last_offset, offset_delta, timestamp_ms, coordinator_epoch, txn_offset = entry
     state = ProducerState(producer_id)

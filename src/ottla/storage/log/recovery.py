@@ -4,7 +4,7 @@ Writers maintain these invariants, and recovery restores them:
 
 * Segments are named after their base offset and do not overlap. The last one is active.
 * After a clean shutdown only the end of the last segment is read. Otherwise batches are validated from the recovery
-  point's segment on.
+  point's segment on, or from a later resume point (see `resume_points`).
 * Invalid bytes are a torn tail, which is truncated, only if the crash explains them (`_Loader._check_is_torn`).
   Anything else raises `CorruptLog` and leaves the segments as they are. docs/design/storage.md has the reasons.
 * Indexes are derived data, rebuilt if missing, truncated, corrupt or from another segment. The loss of a transaction
@@ -43,6 +43,8 @@ from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_append import apply_batch
 from ottla.storage.log.producer_state import BatchMetadata, CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
+from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, Shape
 from ottla.storage.log.segment import (
     CURRENT_MAGIC,
@@ -78,6 +80,7 @@ class LoadPoint(NamedTuple):
     """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
     may_have_holes: bool = True
     """False if every completed write has survived, as after a kill without a reboot."""
+    uses_resume_points: bool = False
 
     @property
     def durable_offset(self) -> int:
@@ -141,6 +144,7 @@ class _Loader:
         "_open_files",
         "_partition",
         "_producers",
+        "_resume",
         "_segments",
         "_truncated_bytes",
     )
@@ -164,6 +168,7 @@ class _Loader:
         self._epochs = LeaderEpochs(context.filesystem, f"{directory}/{LEADER_EPOCHS}")
         self._producers = ProducerStates(producer_expiration_ms)
         self._producers.begin_recovery(context.clock.wall_ms())
+        self._resume: ResumePoint | None = None
         self._names: set[str] = set()
         self._segments: list[Segment] = []
 
@@ -178,11 +183,13 @@ class _Loader:
         self._load_epochs()
         first_checked = len(self._segments)
         if not point.is_clean:
-            first_checked = self._first_from(point.recovery_point)
+            self._resume = self._find_resume_point(point)
+            first_checked = self._first_from(point.recovery_point if self._resume is None else self._resume.base_offset)
         elif self._segments:
             self._find_end(self._segments[-1])
         self._rebuild_missing_indexes(self._segments[:first_checked])
-        self._load_producers(self._producers, first_checked)
+        if self._resume is None:
+            self._load_producers(self._producers, first_checked)
         for segment in self._corrupt_txn_indexes:
             if self._segments.index(segment) < first_checked:
                 self._rebuild_txn_index(segment)
@@ -214,7 +221,26 @@ class _Loader:
         log.truncated_bytes = self._truncated_bytes
         if is_reset or not log.size_bytes:  # an earlier attempt may have created the segment
             log.pending_flush.add_created((), self._parent_directories())
+        if point.uses_resume_points:
+            log.resume_writer = self._new_resume_writer(point)
         return log
+
+    def _find_resume_point(self, point: LoadPoint) -> ResumePoint | None:
+        if not point.uses_resume_points or RESUME_POINTS not in self._names:
+            return None
+        resume = read_resume_point(self._context.filesystem, self._directory)
+        unchecked = self._segments[self._first_from(point.recovery_point) :]
+        return resume if resume is not None and any(map(resume.describes, unchecked)) else None
+
+    def _new_resume_writer(self, point: LoadPoint) -> ResumeWriter:
+        active, resume = self._segments[-1], self._resume
+        skipped_bytes = resume.prefix.size_bytes if resume and resume.base_offset == active.base_offset else 0
+        path = active.path if RESUME_POINTS in self._names else None
+        writer = ResumeWriter(self._context.filesystem, path, skipped_bytes)
+        if not point.is_clean:  # what was just validated and synced need not be read again
+            writer.take(active, self._producers)
+            writer.store(self._directory)
+        return writer
 
     def close_files(self) -> None:
         for segment in self._segments:
@@ -418,7 +444,7 @@ class _Loader:
         for index, segment in enumerate(checked):
             later = checked[index + 1 :]
             size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
-            replay_segment(segment, self._producers, self._epochs, following)
+            replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
             if segment.size_bytes < size_bytes:
                 self._truncate(segment, [] if segment.next_offset == following else later, point)
             if not is_synced or self._truncated_bytes:
@@ -566,17 +592,26 @@ def recover_segment(
     return removed
 
 
-def replay_segment(segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, following: int | None) -> None:
+def replay_segment(
+    segment: Segment,
+    producers: ProducerStates,
+    epochs: LeaderEpochs,
+    following: int | None,
+    resume: ResumePoint | None = None,
+) -> None:
     """Rebuild indexes, producer state and leader epochs in memory. `segment` ends before the first invalid batch.
 
-    With the `following` segment's base offset, batches that are out of order are invalid too.
+    With the `following` segment's base offset, batches that are out of order are invalid too. Those before `resume`
+    are not read.
     """
     size_bytes = segment.size_bytes
     file = segment.file.get()
     segment.reset()
     segment.txn_index.clear()
+    if resume is not None:
+        resume.restore(segment, producers)
     try:
-        for span in walk_batches(file, 0, size_bytes):
+        for span in walk_batches(file, segment.size_bytes, size_bytes):
             if following is not None:
                 _check_frame(segment, span, following)
             batch = _check_batch(segment, span, file.pread(span.size_bytes, span.position))

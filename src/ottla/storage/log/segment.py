@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final, final
+from typing import Final, NamedTuple, final
 
 from librt.strings import read_i32_be, read_i64_be
 from mypy_extensions import mypyc_attr
@@ -85,6 +85,16 @@ class SegmentSlice:
         self.size_bytes = size_bytes
         self.available_bytes = available_bytes
         self.is_first_batch_partial = is_first_batch_partial
+
+
+class SegmentPrefix(NamedTuple):
+    """A segment's state after some batch, apart from its indexes."""
+
+    size_bytes: int
+    next_offset: int
+    max_timestamp_ms: int
+    offset_of_max_timestamp: int
+    bytes_since_index_entry: int
 
 
 def format_offset(offset: int) -> str:
@@ -336,6 +346,23 @@ class Segment:
         self.max_timestamp_ms = NO_TIMESTAMP_MS
         self.rolling_timestamp_ms = None
         self.forget_tail()
+
+    def prefix(self) -> SegmentPrefix:
+        return SegmentPrefix(
+            self.size_bytes,
+            self.next_offset,
+            self.max_timestamp_ms,
+            self.offset_of_max_timestamp,
+            self._bytes_since_index_entry,
+        )
+
+    def restore(self, prefix: SegmentPrefix) -> None:
+        """After `reset`, continue from an earlier state. Raises `OSError`, `KafkaStorageError`."""
+        self.size_bytes, self.next_offset = prefix.size_bytes, prefix.next_offset
+        self.max_timestamp_ms, self.offset_of_max_timestamp = prefix.max_timestamp_ms, prefix.offset_of_max_timestamp
+        self._bytes_since_index_entry = prefix.bytes_since_index_entry
+        first = next(self.batches_from(0), None)
+        self.rolling_timestamp_ms = None if first is None else first.max_timestamp_ms
 
     @property
     def has_indexes(self) -> bool:

@@ -101,6 +101,10 @@ class TransactionIndex:
             self._entries = kept
             self._stored = _OUTDATED
 
+    def encode_from(self, slot: int) -> bytes:
+        """Return the entries from `slot` on in file format."""
+        return encode_aborted(self._entries[slot:])
+
     def sync(self) -> bool:
         """Store and sync the file. Returns False if there are no entries."""
         self.store()
@@ -152,7 +156,7 @@ class TransactionIndex:
             kept = min(self._stored, size_bytes // _ENTRY.size)
             if size_bytes != kept * _ENTRY.size:  # an earlier write failed partway
                 file.truncate(kept * _ENTRY.size)
-            file.append(encode_aborted(self._entries[kept:]))
+            file.append(self.encode_from(kept))
         finally:
             file.close()
         self._stored = len(self._entries)

@@ -12,7 +12,13 @@ from typing import Final
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
+from ottla.storage.log.producer_state import (
+    CorruptSnapshot,
+    ProducerStates,
+    decode_retained,
+    encode_retained,
+    encode_snapshot,
+)
 
 _SIZES: Final = struct.Struct(">II")
 _EPOCH: Final = struct.Struct(">iq")
@@ -35,8 +41,7 @@ def check_checkpoint(data: bytes) -> None:
 def encode_checkpoint(epochs: LeaderEpochs, producers: ProducerStates) -> bytes:
     entries = b"".join(_EPOCH.pack(*entry) for entry in epochs.entries)
     snapshot = encode_snapshot(producers)
-    batches = [state.packed_batches for state in producers]
-    return b"".join([_SIZES.pack(len(entries), len(snapshot)), entries, snapshot, bytes(map(len, batches)), *batches])
+    return b"".join([_SIZES.pack(len(entries), len(snapshot)), entries, snapshot, encode_retained(producers)])
 
 
 def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates) -> None:
@@ -47,13 +52,7 @@ def load_checkpoint(data: bytes, epochs: LeaderEpochs, producers: ProducerStates
         sizes_at = snapshot_at + snapshot_bytes
         for epoch, start_offset in _EPOCH.iter_unpack(data[_SIZES.size : snapshot_at]):
             epochs.replay(epoch, start_offset)
-        states = decode_snapshot(data[snapshot_at:sizes_at])
+        states = decode_retained(data[snapshot_at:sizes_at], data[sizes_at:])
     except (struct.error, CorruptSnapshot) as error:
         raise CorruptLog(f"invalid checkpoint: {error}") from error
-    position = sizes_at + len(states)
-    for state, size_bytes in zip(states, data[sizes_at:position], strict=False):
-        state.packed_batches = data[position : position + size_bytes]
-        position += size_bytes
-    if position != len(data):
-        raise CorruptLog(f"a checkpoint has {len(data)} bytes (expected {position})")
     producers.load(states, now_ms=0)  # expiry is left to the periodic check, as on the previous leader

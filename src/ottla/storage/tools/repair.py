@@ -23,6 +23,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CORRUPT_MARKER, clear_marker
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
+from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.segment import LOG_SUFFIX, SNAPSHOT_SUFFIX, format_offset
 from ottla.storage.log.swap import finish_swaps
 from ottla.storage.logdir.directory import (
@@ -73,6 +74,7 @@ def repair_partition(
     others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
     if is_dry_run or not (edits or others):
         return [*(edit.finding() for edit in edits), *others]
+    filesystem.remove(f"{path}/{RESUME_POINTS}")
     filesystem.replace(f"{path}/{CORRUPT_MARKER}", b"")
     if gaps:
         _remove_snapshots(filesystem, path)

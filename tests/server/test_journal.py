@@ -1,0 +1,56 @@
+"""Everything that reads a data directory sees the records that a power cut left only in the journal."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support.power_cut import SEGMENT, cut_power, read_values
+from tests.support.process import OTTLA, serving, started
+
+
+@pytest.fixture(scope="module")
+def crashed(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("crashed")
+    return directory, cut_power(directory)
+
+
+def files_in(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def storage(*arguments):
+    return subprocess.run([*OTTLA, "storage", *arguments], capture_output=True, text=True, timeout=60, check=False)
+
+
+def test_startup_restores_them_without_changing_a_hard_linked_backup(crashed, tmp_path):
+    directory, values = crashed
+    before = files_in(directory)
+    copy = shutil.copytree(directory, tmp_path / "copy", copy_function=os.link)
+    with started(copy) as broker:
+        assert read_values(broker.address) == values
+    assert files_in(directory) == before
+
+
+def test_a_read_only_broker_serves_them(crashed):
+    directory, values = crashed
+    before = files_in(directory)
+    with serving([*OTTLA, "serve", "--read-only", directory, "--listen", "127.0.0.1:0"]) as broker:
+        assert read_values(broker.address) == values
+    assert files_in(directory) == before
+
+
+def test_verify_finds_no_torn_segment(crashed):
+    directory, _ = crashed
+    before = files_in(directory)
+    result = storage("verify", directory)
+    assert "partitions read" in result.stderr and SEGMENT not in result.stdout
+    assert files_in(directory) == before
+
+
+def test_repair_writes_them_to_the_segment(crashed, tmp_path):
+    directory, values = crashed
+    copy = shutil.copytree(directory, tmp_path / "copy")
+    assert "; 0 bytes were removed" in storage("repair", copy).stdout
+    assert values[-1] in (copy / SEGMENT).read_bytes() and not (copy / "ottla-journal").exists()
