@@ -351,11 +351,6 @@ class MetadataController(ABC):
     ) -> Committed[CreatePartitionsResults]:
         return self._run_now(self.create_partitions_in_steps(topics, validate_only=validate_only))
 
-    def alter_configs(
-        self, alterations: Sequence[ConfigAlteration], *, validate_only: bool = False
-    ) -> Committed[AlterConfigsResults]:
-        return self._run_now(self.alter_configs_in_steps(alterations, validate_only=validate_only))
-
     def assign_directory(self, partition: TopicPartition, directory_id: bytes) -> Committed[None]:
         """Record that a log moved to another log directory. Raises `KafkaStorageError`."""
         from ottla.broker.metadata.assign_directory import decide_assign_directory
