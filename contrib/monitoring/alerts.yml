@@ -19,7 +19,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot open {{ $value }} partitions; see its log."
+          summary: "{{ $labels.instance }} cannot read or write {{ $value }} partitions; see its log."
+      - alert: OttlaProblemPersists
+        expr: sum by (instance, kind) (ottla_problems) > 0
+        for: 4m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} problems of kind {{ $labels.kind }}; see its log."
       - alert: OttlaStorageErrors
         expr: sum by (instance) (rate(ottla_request_errors_total{error="KAFKA_STORAGE_ERROR"}[5m])) > 0
         for: 2m
@@ -68,6 +74,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An old transaction blocks read_committed consumers; run ottla transactions list."
+      - alert: OttlaTransactionHanging
+        expr: ottla_hanging_transactions > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Hanging transactions block {{ $value }} partitions; run ottla transactions find-hanging."
       - alert: OttlaAuthenticationFailures
         expr: rate(ottla_authentication_failures_total[5m]) > 0.1
         for: 10m

@@ -116,6 +116,9 @@ class FileSpan(Protocol):
     def read(self) -> bytes:
         """Return the bytes. Blocks if they are not in the page cache."""
 
+    def report_error(self, error: BaseException) -> None:
+        """Report a failed read of `file_descriptor`, which the engine would not notice."""
+
     def release(self) -> None: ...
 
 

@@ -32,6 +32,7 @@ from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem
 from ottla.storage.fs.files import FileSystem
+from ottla.system import descriptor_limit, has_free_descriptor
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
@@ -150,6 +151,7 @@ class Server:
             await self._prepare_credentials(self._broker)
         review_security(self._broker.metadata)
         parts.health.add_check(self._check_membership)
+        parts.health.add_check(_check_descriptors)
         self._engine.start_background_tasks()
         if self._with_metrics:
             from ottla.metrics.broker import BrokerMetrics
@@ -263,6 +265,16 @@ class Server:
             self._broker.time_slices.close()
         self.timers.close()
         self._offload.close()
+
+
+def _check_descriptors() -> list[Problem]:
+    """The event loop drops new connections silently in this state."""
+    if has_free_descriptor():
+        return []
+    message = (
+        f"all {descriptor_limit()} file descriptors are in use; raise the limit (LimitNOFILE) or set max.connections"
+    )
+    return [Problem("descriptors", "process", message, is_outage=True)]
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> StartError:

@@ -81,6 +81,11 @@ def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     def active():
         return {alert["labels"]["alertname"]: alert["annotations"] for alert in prometheus("alerts")["alerts"]}
 
-    wait_until(lambda: {"OttlaConsumerBehind", "OttlaPartitionsOffline"} <= active().keys())
+    wait_until(
+        lambda: (
+            {"OttlaConsumerBehind", "OttlaPartitionsOffline", "OttlaNotReady", "OttlaProblemPersists"}
+            <= active().keys()
+        )
+    )
     assert active()["OttlaConsumerBehind"]["summary"].startswith("late is 1h")
-    assert not {"OttlaNotReady", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()
+    assert not {"OttlaTransactionHanging", "OttlaCertificateExpiring", "OttlaTransactionStuck"} & active().keys()

@@ -125,10 +125,10 @@ def make_manager(
     )
 
 
-def start_manager(directory: Path, **settings: Any) -> LogManager:
+def start_manager(directory: Path, config: LogConfig | None = None, **settings: Any) -> LogManager:
     manager = make_manager(directory, **settings)
     manager.open()
-    manager.load()
+    manager.load(config and (lambda _: config))
     return manager
 
 

@@ -142,6 +142,15 @@ SHAPES: Final[dict[str, Shape]] = {
     "transactions list": [
         {"transactional_id": "text", "state": "text", "producer_id": "number", "coordinator_id": "number"}
     ],
+    "transactions find-hanging": [
+        {
+            "topic": "text",
+            "partition": "number",
+            "start_offset": "number",
+            "producer_id": "number",
+            "producer_epoch": "number",
+        }
+    ],
     "transactions describe": [
         {
             "transactional_id": "text",

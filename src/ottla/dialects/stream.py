@@ -15,6 +15,7 @@ to later spans, and the session sees `is_congested` meanwhile.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -292,7 +293,12 @@ class Stream(asyncio.BufferedProtocol):
                     return
                 self._ready = part
             if part.size_bytes < SENDFILE_FROM_BYTES or part.file_descriptor < 0:
-                gathered.append(part.read())
+                try:
+                    gathered.append(part.read())
+                except OSError as error:
+                    part.report_error(error)
+                    self.abort()
+                    return
                 part.release()
                 queue.popleft()
                 continue
@@ -353,12 +359,14 @@ class Stream(asyncio.BufferedProtocol):
             if self._encryption is None and not transport.get_write_buffer_size():
                 try:
                     sent = send_file(self._socket_fd, file_descriptor, self._position, self._left)
-                except OSError:  # the peer is gone
+                except OSError as error:
+                    if error.errno == errno.EIO:  # otherwise the peer is gone
+                        span.report_error(error)
                     self.abort()
                     return False
             if not sent:
-                chunk = os.pread(file_descriptor, min(self._left, CHUNK_BYTES), self._position)
-                if not chunk:  # the file is shorter than the span, so the response cannot be completed
+                chunk = _read_chunk(span, min(self._left, CHUNK_BYTES), self._position)
+                if not chunk:  # the response cannot be completed
                     self.abort()
                     return False
                 self._transmit(chunk)
@@ -391,6 +399,7 @@ class Stream(asyncio.BufferedProtocol):
             if self._is_lost:
                 span.release()
             elif error is not None:
+                span.report_error(error)
                 self.abort()
             else:
                 self._pump()
@@ -404,6 +413,15 @@ class Stream(asyncio.BufferedProtocol):
             queue.popleft()
         _release(queue)
         self._sending = None
+
+
+def _read_chunk(span: FileSpan, size_bytes: int, position: int) -> bytes:
+    """Return no bytes if the read fails or the file is shorter than the span."""
+    try:
+        return os.pread(span.file_descriptor, size_bytes, position)
+    except OSError as error:
+        span.report_error(error)
+        return b""
 
 
 def _release(parts: Iterable[Part]) -> None:

@@ -22,7 +22,7 @@ from ottla.metrics.lag import LagReader
 from ottla.metrics.network import collect_listeners, collect_requests
 from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
-from ottla.model import TRANSACTION_TOPIC
+from ottla.metrics.transactions import TransactionMetrics
 
 if TYPE_CHECKING:
     from ottla.cluster.control.plane import ControlPlane
@@ -37,8 +37,6 @@ BROKERS: Final = Family("kafka_brokers", "Live brokers in the cluster.")
 LOOP_LAG: Final = Family("ottla_event_loop_lag_seconds", "Delay of a timer that is due four times a second.")
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
 DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
-TRANSACTIONS: Final = Family("ottla_open_transactions", "Transactions that are ongoing or being completed.")
-TRANSACTION_AGE: Final = Family("ottla_oldest_transaction_age_seconds", "Age of the oldest open transaction.")
 STORAGE: Final[dict[StorageOperation, Family]] = {
     "flush": Family("ottla_flush_duration_seconds", "Duration of a partition's fsync."),
     "commit": Family("ottla_cluster_commit_duration_seconds", "Duration of a database commit, with retries."),
@@ -76,6 +74,7 @@ class BrokerMetrics:
 
             remote = RemoteLogs(self._broker, server.control.network)
         self._lag = LagReader(self._broker, remote)
+        self._transactions = TransactionMetrics(self._broker)
         self._formatted: FormattedSeries = {}
         self._administration = self._broker.administration  # imported now, not while clients wait for a scrape
         self._rendering: asyncio.Task[bytes] | None = None
@@ -106,9 +105,9 @@ class BrokerMetrics:
         scrape = Scrape(self._broker.time_slices, self._formatted)
         collect_requests(scrape, self.clients)
         collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
-        await self._collect_transactions(scrape)
         await collect_groups(scrape, self._broker, self._lag)
-        await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end offset
+        unstable = await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end
+        self._transactions.collect(scrape, unstable)
         self._collect_broker(scrape)  # after the topics, because opening a log can reveal a problem
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())
@@ -127,14 +126,3 @@ class BrokerMetrics:
             if directory.total_bytes >= 0:
                 scrape.add(DISK_SIZE, directory.total_bytes, directory.path)
                 scrape.add(DISK_FREE, directory.usable_bytes, directory.path)
-
-    async def _collect_transactions(self, scrape: Scrape) -> None:
-        started_ms: list[int] = []
-        if self._broker.find_topic(TRANSACTION_TOPIC) is not None:
-            for shard in self._broker.transactions.shards.loaded():
-                await scrape.pause()
-                started_ms += [transaction.started_ms for transaction in shard.open_transactions()]
-        now_ms = self._broker.clock.wall_ms()
-        oldest_ms = min((one for one in started_ms if 0 <= one < now_ms), default=now_ms)
-        scrape.add(TRANSACTIONS, len(started_ms))
-        scrape.add(TRANSACTION_AGE, (now_ms - oldest_ms) / 1000)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.partition import Partition
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.metrics.scrape import Family, Scrape
 
@@ -20,7 +21,9 @@ BYTES_OUT: Final = Family("ottla_topic_fetched_bytes_total", "Batch bytes return
 OFFLINE: Final = Family("ottla_offline_partitions", "Partitions that cannot be read or cannot be written.")
 
 
-async def collect_topics(scrape: Scrape, broker: Broker) -> None:
+async def collect_topics(scrape: Scrape, broker: Broker) -> list[Partition]:
+    """Returns the partitions whose last stable offset is below the high watermark."""
+    unstable = []
     offline = set()
     for name in list(broker.image.topic_names()):
         partitions = list(broker.partitions_of(name))
@@ -37,6 +40,8 @@ async def collect_topics(scrape: Scrape, broker: Broker) -> None:
             except KafkaError:  # it has another leader, or was deleted meanwhile
                 continue
             else:
+                if offsets.last_stable_offset < offsets.high_watermark:
+                    unstable.append(partition)
                 scrape.add(END_OFFSET, offsets.high_watermark, name, str(number))
                 scrape.add(START_OFFSET, offsets.log_start_offset, name, str(number))
         scrape.add(PARTITIONS, led, name)
@@ -45,3 +50,4 @@ async def collect_topics(scrape: Scrape, broker: Broker) -> None:
         scrape.add(BYTES_IN, sum(partition.produced_bytes for partition in partitions), name)
         scrape.add(BYTES_OUT, sum(partition.fetched_bytes for partition in partitions), name)
     scrape.add(OFFLINE, len(offline | broker.health.offline_partitions()))
+    return unstable

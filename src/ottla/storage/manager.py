@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
@@ -74,6 +75,9 @@ from ottla.storage.retries import Retries
 from ottla.storage.shutdown import prepare_close, shut_down
 
 _log = logging.getLogger(__name__)
+
+READ_ERROR_SECONDS: Final = 300.0
+"""How long a failed cold read stays reported. Probing a bad sector could block for seconds."""
 
 
 class LogManager:
@@ -197,6 +201,7 @@ class LogManager:
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""
         self._context.retries.start(timers)
+        self._context.open_files.on_read_error = self._report_read_error
         self._maintenance.start(timers, settings)
         self._moves.start(timers, settings, self._futures)
         self._futures = []
@@ -408,6 +413,10 @@ class LogManager:
                 if isinstance(span, SegmentSpan):
                     span.release()
         self.health.resolve("read", partition)
+
+    def _report_read_error(self, path: str, error: BaseException) -> None:
+        problem = Problem("disk-read", path, f"{path} cannot be read: {error}")
+        self.retries.report(problem, _log, partial(self.health.resolve, problem.kind, path), READ_ERROR_SECONDS)
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:
         return self.log(partition).offsets()

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from typing import Final
 
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, format_time, json_option
-from ottla.cli.common.output import DONE, failed_rows, print_json, print_table, report_changes, run
+from ottla.cli.common.output import DONE, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.rules import abort_transaction
-from ottla.client.admin.transactions import TransactionDescription
-from ottla.errors import KafkaError
+from ottla.client.admin.transactions import HangingTransaction, TransactionDescription
+from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
 STATES: Final = (
@@ -23,6 +25,7 @@ STATES: Final = (
     "CompleteAbort",
     "PrepareEpochFence",
 )
+HANGING_CHECK_SECONDS: Final = 2.0
 _INT64: Final = click.IntRange(0, 2**63 - 1)
 
 
@@ -45,13 +48,15 @@ def transactions() -> None:
 def list_transactions(
     states: tuple[str, ...], min_duration_ms: int | None, pattern: str | None, as_json: bool, bootstrap: str
 ) -> None:
-    """List transactional ids and their states."""
+    """List transactional ids and their states. Without filters, also warns of hanging transactions."""
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             found = await admin.transactions.list_transactions(
                 states=states, min_duration_ms=min_duration_ms, pattern=pattern
             )
+            if not states and min_duration_ms is None and pattern is None:
+                await _warn_of_hanging(admin)
         if as_json:
             print_json([listing._asdict() for listing in found])
         else:
@@ -59,6 +64,46 @@ def list_transactions(
         return DONE
 
     run(work())
+
+
+async def _warn_of_hanging(admin: Admin) -> None:
+    with suppress(KafkaError, TimeoutError):  # listing needs neither access to the partitions nor their leaders
+        for one in await asyncio.wait_for(_find_hanging(admin, ()), HANGING_CHECK_SECONDS):
+            say(
+                f"a hanging transaction of producer {one.producer_id} blocks {one.topic}-{one.partition} at offset "
+                f"{one.start_offset}; see `ottla transactions find-hanging --help`"
+            )
+
+
+@transactions.command("find-hanging", epilog=examples("ottla transactions find-hanging"))
+@click.option("--topic", "topics", metavar="TOPIC", multiple=True, help="Only this topic.")
+@json_option
+@bootstrap_option
+def find_hanging(topics: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+    """List transactions that are open in a partition, but that no coordinator tracks.
+
+    They block read_committed consumers and compaction until `ottla transactions abort` ends them. Needs permission to
+    describe all transactional ids; a transaction of a hidden id would seem to hang.
+    """
+
+    async def work() -> int:
+        async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            found = await _find_hanging(admin, topics)
+        if as_json:
+            print_json([one._asdict() for one in found])
+        else:
+            print_table(["topic", "partition", "start offset", "producer", "epoch"], found)
+        return DONE
+
+    run(work())
+
+
+async def _find_hanging(admin: Admin, names: tuple[str, ...]) -> list[HangingTransaction]:
+    topics = [topic for topic in await admin.list_topics(include_internal=True) if not names or topic.name in names]
+    if unknown := set(names) - {topic.name for topic in topics}:
+        raise UnknownTopicOrPartition(f"there is no topic {min(unknown)}")
+    partitions = [TopicPartition(topic.name, one.partition) for topic in topics for one in topic.partitions]
+    return await admin.transactions.find_hanging(partitions)
 
 
 @transactions.command(epilog=examples("ottla transactions describe loader"))

@@ -15,7 +15,12 @@ if TYPE_CHECKING:
     from ottla.client.admin.replicas import ActiveProducer, Election, LogDirectory, Reassignment, Replicas, ReplicaSize
     from ottla.client.admin.share_groups import ShareGroups, ShareOffset
     from ottla.client.admin.tokens import DelegationToken, Tokens
-    from ottla.client.admin.transactions import TransactionDescription, TransactionListing, Transactions
+    from ottla.client.admin.transactions import (
+        HangingTransaction,
+        TransactionDescription,
+        TransactionListing,
+        Transactions,
+    )
     from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramCredential, ScramMechanism, Users
 
 __all__ = [
@@ -38,6 +43,7 @@ __all__ = [
     "GroupLag",
     "GroupListing",
     "Groups",
+    "HangingTransaction",
     "LogDirectory",
     "MemberDescription",
     "NewTopic",
@@ -102,6 +108,7 @@ _MODULES: Final = {
     "ShareGroups": "share_groups",
     "ShareOffset": "share_groups",
     "Tokens": "tokens",
+    "HangingTransaction": "transactions",
     "TransactionDescription": "transactions",
     "TransactionListing": "transactions",
     "Transactions": "transactions",

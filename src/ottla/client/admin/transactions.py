@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers, named_error, only
@@ -15,7 +16,7 @@ from ottla.client.leaders import call_leaders
 from ottla.client.validation import (
     checked_arguments,
 )
-from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError
+from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
@@ -51,6 +52,16 @@ class TransactionDescription(NamedTuple):
     timeout_ms: int
     start_time_ms: int | None
     partitions: Sequence[TopicPartition]
+
+
+class HangingTransaction(NamedTuple):
+    """A transaction that is open in a partition from `start_offset` on, and that no coordinator will end."""
+
+    topic: str
+    partition: int
+    start_offset: int
+    producer_id: int
+    producer_epoch: int
 
 
 @checked_arguments
@@ -130,6 +141,46 @@ class Transactions:
             sorted(TopicPartition(topic.topic, number) for topic in row.topics for number in topic.partitions),
         )
 
+    async def find_hanging(self, partitions: Iterable[TopicPartition]) -> list[HangingTransaction]:
+        """Find the transactions that block `read_committed` consumers until they are ended with `abort`.
+
+        Needs permission to describe all transactional ids; a transaction of a hidden id would seem to hang.
+
+        Args:
+            partitions: The partitions to examine. Unknown ones are ignored.
+
+        Returns:
+            The open transactions that no coordinator tracks, sorted by partition and offset.
+
+        Raises:
+            KafkaError: A partition or a coordinator is unavailable.
+        """
+        suspects = await self._open_in(partitions)
+        if not suspects:
+            return []
+        tracked: set[tuple[int, str, int]] = set()
+        for listing in await self.list_transactions(producer_ids={one.producer_id for one in suspects}):
+            with suppress(TransactionalIdNotFound):
+                found = await self.describe(listing.transactional_id)
+                tracked.update((found.producer_id, *partition) for partition in found.partitions)
+        suspects = {one for one in suspects if (one.producer_id, one.topic, one.partition) not in tracked}
+        still_open = await self._open_in({TopicPartition(one.topic, one.partition) for one in suspects})
+        return sorted(suspects & still_open)  # the others ended normally in the meantime
+
+    async def _open_in(self, partitions: Iterable[TopicPartition]) -> set[HangingTransaction]:
+        found: set[HangingTransaction] = set()
+        for partition, producers in (await Replicas(self._cluster).producers(partitions)).items():
+            if isinstance(producers, UnknownTopicOrPartition):
+                continue
+            if isinstance(producers, KafkaError):
+                raise producers
+            found.update(
+                HangingTransaction(*partition, one.txn_start_offset, one.producer_id, one.producer_epoch)
+                for one in producers
+                if one.txn_start_offset >= 0
+            )
+        return found
+
     async def fence(self, transactional_id: str) -> None:
         """Abort the id's open transaction, if any, and fence its producer.
 
@@ -151,7 +202,7 @@ class Transactions:
 
         Args:
             partition: The blocked partition.
-            start_offset: The transaction's first offset, as reported by `Admin.replicas.producers`.
+            start_offset: The transaction's first offset, as reported by `find_hanging`.
 
         Raises:
             InvalidTxnState: No open transaction starts at this offset.

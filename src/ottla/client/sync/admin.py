@@ -96,6 +96,7 @@ class BlockingTransactions(_Operations[Transactions]):
 
     list_transactions = blocking(Transactions.list_transactions)
     describe = blocking(Transactions.describe)
+    find_hanging = blocking(Transactions.find_hanging)
     fence = blocking(Transactions.fence)
     abort = blocking(Transactions.abort)
 

@@ -7,6 +7,7 @@ never closed: a fetch can finish even if retention or topic deletion removes the
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final, final
 
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
@@ -67,6 +68,10 @@ class SegmentFile:
         self._close()
         self._open_files = open_files
 
+    def report_read_error(self, error: BaseException) -> None:
+        if self._open_files.on_read_error is not None:
+            self._open_files.on_read_error(self.path, error)
+
     def close_if_idle(self) -> bool:
         """Close unless leased or touched since the last sweep; True when the file is closed afterwards."""
         if self._leases or self.touched:
@@ -85,13 +90,15 @@ class SegmentFile:
 class OpenFiles:
     """A bounded set of open segment files."""
 
-    __slots__ = ("_count", "_filesystem", "_order", "limit")
+    __slots__ = ("_count", "_filesystem", "_order", "limit", "on_read_error")
 
     def __init__(self, filesystem: FileSystem, limit: int | None = None) -> None:
         self._filesystem = filesystem
         if limit is None:
             limit = max(_MIN_OPEN_FILES, (filesystem.descriptor_limit() - _RESERVED_DESCRIPTORS) // 2)
         self.limit = limit
+        self.on_read_error: Callable[[str, BaseException], None] | None = None
+        """Called with the path of a leased span that could not be read."""
         self._count = 0
         self._order: deque[SegmentFile] = deque()
 
@@ -163,6 +170,9 @@ class SegmentSpan:
     def read(self) -> bytes:
         """Return the bytes. May run on another thread: the lease keeps the file open."""
         return self._file.get().pread(self.size_bytes, self.position)
+
+    def report_error(self, error: BaseException) -> None:
+        self._file.report_read_error(error)
 
     def release(self) -> None:
         self._file.release()
