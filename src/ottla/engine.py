@@ -344,8 +344,6 @@ class RecordLog(Protocol):
             Pending: The new offset must be committed first.
         """
 
-    def truncate_to(self, partition: TopicPartition, offset: int) -> None: ...
-
     def size_bytes(self, partition: TopicPartition) -> int: ...
 
     def producers(self, partition: TopicPartition) -> Sequence[ActiveProducer]:

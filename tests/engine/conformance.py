@@ -175,13 +175,3 @@ class EngineConformance:
         engine.delete_records(1)
         engine.run()
         assert changed == [TP]
-
-    def test_truncation_is_reported(self, engine: Engine) -> None:
-        engine.append(b"0")
-        engine.append(b"1")
-        engine.run()
-        changed: list[object] = []
-        engine.log.on_advance(changed.append)
-        engine.log.truncate_to(TP, 1)
-        engine.run()
-        assert changed == [TP]

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit, RecordLog
-from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.errors import KafkaStorageError, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, AppendOrigin, TopicId, TopicPartition
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
@@ -480,44 +480,6 @@ def test_progress_is_told(tmp_path: Path) -> None:
     manager.on_advance(told.append)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     assert told == [TP]
-
-
-def test_truncation_takes_records_back(tmp_path: Path) -> None:
-    manager = with_partition(tmp_path)
-    for _ in range(3):
-        manager.begin_append(TP, make_batch(), leader_epoch=0)
-    manager.truncate_to(TP, 1)
-    assert manager.offsets(TP) == LogOffsets(0, 1, 1, 1)
-    with pytest.raises(OffsetOutOfRange):
-        manager.read(TP, 2, EVERYTHING)
-
-
-def test_truncation_forgets_what_producers_did_there(tmp_path: Path) -> None:
-    manager = with_partition(tmp_path)
-    manager.configure(TP, LogConfig(internal_segment_bytes=200))
-    for sequence in range(6):
-        batch = make_batch(producer_id=1, producer_epoch=0, base_sequence=sequence)
-        manager.begin_append(TP, batch, leader_epoch=0)
-    manager.truncate_to(TP, 3)
-
-    assert [state.last_sequence for state in manager.log(TP).producers] == [2]
-    again = manager.begin_append(TP, make_batch(producer_id=1, producer_epoch=0, base_sequence=3), leader_epoch=0)
-    assert (again.base_offset, again.is_duplicate) == (3, False)
-    assert max(int(path.stem) for path in (tmp_path / "t-0").glob("*.snapshot")) <= 3
-
-
-def test_flush_that_ran_during_a_truncation_says_nothing_of_later_records(tmp_path: Path) -> None:
-    offload = ManualOffload()
-    manager = with_partition(tmp_path, fsync=True, offload=offload)
-    for _ in range(4):
-        manager.begin_append(TP, make_batch(), leader_epoch=0)
-    offload.run_loop()
-    manager.truncate_to(TP, 1)
-    ticket = manager.begin_append(TP, make_batch(), leader_epoch=0)
-    offload.run_work()
-    assert not ticket.is_durable
-    offload.run_all()
-    assert ticket.is_durable
 
 
 def test_stops_leave_one_producer_snapshot(tmp_path: Path) -> None:

@@ -56,7 +56,6 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerState
-from ottla.storage.log.recovery import truncate_log
 from ottla.storage.log.timestamp_search import offset_for_timestamp
 from ottla.storage.logdir.checkpointer import Checkpoint, Checkpointer
 from ottla.storage.logdir.directory import (
@@ -444,9 +443,6 @@ class LogManager:
         log_start_offset = self.log(partition).delete_records(before_offset)
         self._checkpointer.write_soon()
         return log_start_offset
-
-    def truncate_to(self, partition: TopicPartition, offset: int) -> None:
-        truncate_log(self._context, self.log(partition), offset)
 
     def size_bytes(self, partition: TopicPartition) -> int:
         """Return a log's size without opening it, since callers often ask for every partition."""

@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from ottla.errors import KafkaStorageError
 from tests.cluster.data.harness import OTHER, TP
 from tests.engine.conformance import Engine, EngineConformance
 from tests.support.polling import until
@@ -26,6 +25,4 @@ def engine(cluster):
 
 
 class TestClusterEngine(EngineConformance):
-    def test_truncation_is_reported(self, engine):
-        with pytest.raises(KafkaStorageError, match="final"):
-            engine.log.truncate_to(TP, 0)
+    pass

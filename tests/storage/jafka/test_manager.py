@@ -85,8 +85,6 @@ def test_questions_of_kafkas_clients(tmp_path: Path) -> None:
     ]
     assert log.end_offset_for_epoch(TP, 0) == (NO_LEADER_EPOCH, NO_OFFSET)
     assert (log.latest_leader_epoch(TP), log.aborted_transactions(TP, 0, 2)) == (None, ())
-    log.truncate_to(TP, 1)
-    assert log.offsets(TP) == LogOffsets(1, 1, 1, 1)
     with pytest.raises(UnknownTopicOrPartition):
         log.offsets(TopicPartition("other", 0))
     manager.close()

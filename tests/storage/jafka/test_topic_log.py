@@ -315,17 +315,6 @@ def test_a_compressed_set_is_deleted_whole(tmp_path: Path) -> None:
     assert values(log, 1) == [(1, b"1"), (2, b"2"), (3, b"3")]
 
 
-def test_records_are_cut_off_the_end(tmp_path: Path) -> None:
-    log = open_topic_log(tmp_path, SMALL)
-    fill(log, 10)
-    log.truncate_to(20)
-    log.truncate_to(3)
-    assert (log.offsets(), segments(tmp_path)) == (LogOffsets(0, 3, 3, 3), {0: 300})
-    fill(log, 3)
-    assert numbers(log) == list(range(6))
-    assert numbers(open_topic_log(tmp_path, SMALL)) == list(range(6))
-
-
 # ---- crashes and damage
 
 

@@ -104,19 +104,6 @@ def test_time_index_refuses_an_offset_that_falls(tmp_path: Path) -> None:
         index.maybe_append(11, 4)
 
 
-def test_truncation_drops_entries_at_and_above_the_offset(tmp_path: Path) -> None:
-    offsets, times = offset_index(tmp_path), time_index(tmp_path)
-    for offset in (1, 5, 9):
-        offsets.append(offset, offset * 10)
-        times.maybe_append(offset * 100, offset)
-
-    offsets.truncate_to(5)
-    times.truncate_to(5)
-
-    assert offsets.entries() == [(1, 10)]
-    assert times.entries() == [(100, 1)]
-
-
 def test_stored_entries_come_back(tmp_path: Path) -> None:
     index = offset_index(tmp_path, base_offset=7)
     index.append(9, 77)

@@ -159,27 +159,6 @@ def test_delete_records_raises_the_log_start(tmp_path: Path) -> None:
         log.delete_records(5)
 
 
-def test_truncation_goes_back_over_segments(tmp_path: Path) -> None:
-    log = open_log(tmp_path, LogConfig(segment_bytes=2 * len(make_batch())))
-    for epoch in range(6):
-        log.append(make_batch(), leader_epoch=epoch)
-
-    log.truncate_to(3)
-
-    assert bases(log) == [0, 2]
-    assert log.offsets() == LogOffsets(0, 3, 3, 3)
-    assert log.epochs.latest_epoch == 2
-    assert log.append(make_batch(), leader_epoch=6).base_offset == 3
-    assert [path.name for path in sorted(tmp_path.glob("*.log"))] == [f"{offset:020d}.log" for offset in (0, 2)]
-
-
-def test_truncation_to_the_end_or_beyond_changes_nothing(tmp_path: Path) -> None:
-    log = open_log(tmp_path)
-    log.append(make_batch(), leader_epoch=0)
-    log.truncate_to(1)
-    assert log.log_end_offset == 1
-
-
 def test_append_that_finds_the_disk_full_leaves_the_log_as_it_was(tmp_path: Path) -> None:
     files = FailingFileSystem()
     log = open_log(tmp_path, host=make_host(filesystem=files)[0])
@@ -619,18 +598,6 @@ def test_an_index_that_recovery_fills_is_known_to_be_full(tmp_path: Path) -> Non
     for number in range(3):
         assert log.append(make_batch(timestamp_ms=2_000 + number), leader_epoch=0).base_offset == 1 + number
     assert log.log_end_offset == 4
-
-
-def test_a_log_that_was_cut_has_room_again(tmp_path: Path) -> None:
-    config = LogConfig(segment_index_bytes=24, index_interval_bytes=0)
-    log = open_log(tmp_path, config)
-    log.append(make_batch(timestamp_ms=1), leader_epoch=0)
-    log.append(make_batch(timestamp_ms=2), leader_epoch=0)
-    was_full = log.active.is_full
-
-    log.truncate_to(0)
-
-    assert (was_full, log.active.is_full) == (True, False)
 
 
 def test_nothing_goes_together_behind_a_torn_end(tmp_path: Path) -> None:

@@ -162,20 +162,6 @@ def test_indexes_of_a_file_that_was_emptied_are_made_anew(tmp_path: Path) -> Non
     assert again.time_index.last_entry.offset == 0
 
 
-def test_truncation_ends_before_the_batch_that_holds_the_offset(tmp_path: Path) -> None:
-    segment = segment_at(tmp_path, config=LogConfig(index_interval_bytes=0))
-    append_batches(segment, 10)
-    size = segment.size_bytes // 10
-
-    removed = segment.truncate_to(4)
-
-    assert removed == 6 * size
-    assert segment.size_bytes == FILES.size(segment.file.path) == 4 * size
-    assert segment.next_offset == 4
-    assert segment.offset_index.last_offset == 3
-    assert segment.max_timestamp_ms == 1003
-
-
 def test_read_of_a_file_that_is_no_log_is_a_storage_error(tmp_path: Path) -> None:
     segment = segment_at(tmp_path)
     append_batches(segment, 3)

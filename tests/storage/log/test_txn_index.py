@@ -38,9 +38,6 @@ def test_written_file_and_queries_agree_with_kafka(tmp_path: Path, case: dict[st
         found = index.collect(query["fetchOffset"], query["upperBound"])
         assert found.aborted == [aborted(row) for row in query["found"]], query
         assert found.is_complete == query["isComplete"], query
-    if "truncateTo" in case:
-        index.truncate_to(case["truncateTo"])
-        assert list(index) == [aborted(row) for row in case["afterTruncate"]]
 
 
 @pytest.mark.parametrize(

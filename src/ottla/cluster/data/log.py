@@ -230,9 +230,6 @@ class ClusterLog:
             raise Pending(self._leadership.delete_records(led, before_offset))
         return led.log.delete_records(before_offset)  # changes nothing, or rejects the offset
 
-    def truncate_to(self, partition: TopicPartition, offset: int) -> None:
-        raise KafkaStorageError(f"{partition} cannot be truncated: a cluster's commits are final")
-
     # ---- reading
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:

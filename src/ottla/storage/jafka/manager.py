@@ -275,9 +275,6 @@ class JafkaLogs:
         except OSError as error:
             raise KafkaStorageError(f"cannot delete records of {partition}: {error}") from error
 
-    def truncate_to(self, partition: TopicPartition, offset: int) -> None:
-        self.of_topic(partition).truncate_to(offset)
-
     def size_bytes(self, partition: TopicPartition) -> int:
         return self._manager.size_bytes(partition)
 

@@ -361,19 +361,6 @@ class JafkaTopicLog(JafkaLog):
                 self._sync_directory()
         return self.log_start_offset
 
-    def truncate_to(self, offset: int) -> None:
-        """Truncate from the message that contains `offset`, and fail pending appends."""
-        if offset >= self.next_kafka_offset:
-            return
-        self._settle_pending(KafkaStorageError(f"{self.partition} was truncated to {offset}"))
-        cursor = self._position_of(max(offset, self.log_start_offset))
-        self._truncate(cursor.position)
-        self._last_read = None
-        self._synced_end = min(self._synced_end, cursor.position)
-        self.next_kafka_offset = cursor.kafka_offset
-        self._context.notify_soon(self.partition)
-        self.readable = self._flushing = min(self.readable, cursor)
-
     def _position_of(self, offset: int) -> Flushed:
         """Return the position of the message that contains `offset`, or the readable end."""
         if offset >= self.readable.kafka_offset:

@@ -128,14 +128,6 @@ class _IndexFile(ABC):
             added = self._added = BytesWriter()
         return added
 
-    def truncate_to(self, offset: int) -> None:
-        """Drop all entries at or above `offset`."""
-        kept = self._count
-        while kept and self._offset_at(kept - 1) >= offset:
-            kept -= 1
-        self._is_dirty = True
-        self._replace(self._entries[: kept * self._entry_bytes])
-
     def load(self) -> None:
         """Read the file. Raises `CorruptIndex`, `OSError`."""
         data = self._filesystem.read(self.path)

@@ -669,34 +669,6 @@ class PartitionLog:
             self.pending_flush.forget(segment)
         self._segments.replace(old, new)
 
-    def truncate_to(self, offset: int) -> None:
-        """Remove all records at and above `offset` and fail pending appends.
-
-        Producer state is not rolled back; `recovery.truncate_log` does both.
-        """
-        if offset >= self.log_end_offset:
-            return
-        self.settle_pending(KafkaStorageError(f"{self.partition} was truncated to {offset}"))
-        while len(self._segments.all) > 1 and self.active.base_offset >= offset:
-            self._drop_active()
-        self.active.truncate_to(offset)
-        self.log_end_offset = self.active.next_offset = max(offset, self.active.base_offset)
-        self.log_start_offset = min(self.log_start_offset, self.log_end_offset)
-        self.high_watermark = min(self.high_watermark, self.log_end_offset)
-        self.flushed_offset = min(self.flushed_offset, self.log_end_offset)
-        if self._flushing is not None:  # it must not cover records that reuse the truncated offsets
-            self._flushing.end_offset = min(self._flushing.end_offset, self.log_end_offset)
-        self.epochs.truncate_from_end(self.log_end_offset)
-        self._context.notify_soon(self.partition)
-        self._roll_limits = RollLimits(self.active, self.config)
-
-    def _drop_active(self) -> None:
-        dropped = self._segments.drop_active()
-        self.active = self._segments.active
-        self.pending_flush.forget(dropped)
-        for path in dropped.paths():
-            self._context.filesystem.remove(path)
-
     # ---- closing
 
     def prepare_close(self) -> None:

@@ -119,18 +119,6 @@ def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: in
     return size_bytes
 
 
-def truncate_log(context: LogContext, log: PartitionLog, offset: int) -> None:
-    """Truncate a log and its producer state to `offset`. Raises `KafkaStorageError`."""
-    expiration_ms = log.producers.expiration_ms
-    try:
-        log.truncate_to(offset)
-        _Loader(context, context.open_files, log.partition, log.directory, log.config, expiration_ms).reload_producers(
-            log
-        )
-    except OSError as error:
-        raise KafkaStorageError(f"{log.partition} cannot be truncated: {error}") from error
-
-
 class _Loader:
     """The steps and intermediate state of loading one log."""
 
@@ -406,15 +394,6 @@ class _Loader:
             producers.load(states, self._context.clock.wall_ms())
             return offset
         return 0
-
-    def reload_producers(self, log: PartitionLog) -> None:
-        """Rebuild the producer state of a truncated log."""
-        self._names.update(self._context.filesystem.list(self._directory))
-        self._segments = list(log.segments)
-        self._remove_stray_snapshots(log.log_end_offset)
-        log.producers.clear()
-        self._load_producers(log.producers, len(self._segments))
-        log.producers.note_high_watermark(log.high_watermark)
 
     def _remove_stray_snapshots(self, log_end_offset: int) -> None:
         """Delete all snapshots but the latest within the log and those at segment boundaries."""

@@ -550,27 +550,3 @@ class Segment:
         self.load_indexes()
         entry = self.offset_index.find_upper_bound(position)
         return None if entry is None else entry.offset
-
-    def truncate_to(self, offset: int) -> int:
-        """Remove the batch that contains `offset` and all later ones. Returns the number of bytes removed."""
-        self.load_indexes()
-        self.forget_tail()
-        span = self.locate(offset)
-        removed = 0 if span is None else self.size_bytes - span.position
-        self.offset_index.truncate_to(offset)
-        self.time_index.truncate_to(offset)
-        self.txn_index.truncate_to(offset)
-        if span is not None:
-            self.cut(span.position)
-            self.next_offset = max(span.base_offset, self.base_offset)
-        self.max_timestamp_ms, self.offset_of_max_timestamp = self.time_index.last_entry
-        self._note_fullness()
-        return removed
-
-    def cut(self, size_bytes: int) -> None:
-        """Shorten the file."""
-        self.file.get().truncate(size_bytes)
-        self.size_bytes = size_bytes
-        self._bytes_since_index_entry = 0
-        if not size_bytes:
-            self.rolling_timestamp_ms = None

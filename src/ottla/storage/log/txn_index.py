@@ -94,13 +94,6 @@ class TransactionIndex:
         entries = map(self._entries.__getitem__, range(first, len(self._entries)))  # lazy, also when compiled
         return collect_aborted(entries, fetch_offset, upper_bound_offset)
 
-    def truncate_to(self, offset: int) -> None:
-        """Drop the transactions whose markers are at or above `offset`."""
-        kept = [aborted for aborted in self._entries if aborted.last_offset < offset]
-        if len(kept) != len(self._entries):
-            self._entries = kept
-            self._stored = _OUTDATED
-
     def encode_from(self, slot: int) -> bytes:
         """Return the entries from `slot` on in file format."""
         return encode_aborted(self._entries[slot:])
