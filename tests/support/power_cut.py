@@ -12,10 +12,10 @@ SEGMENT = f"{TOPIC}-0/{0:020}.log"
 JOURNALED = 3
 
 
-def kill_while_journaling(directory):
-    """Kill a broker on a new directory. Returns the acknowledged values, and the segment's size without the last."""
+def cut_power(directory, *settings):
+    """Return the acknowledged values. The segment is torn within the first of the last `JOURNALED`."""
     values = []
-    settings = "ottla.journal.bytes=4194304", "log.flush.offset.checkpoint.interval.ms=3600000"
+    settings += "ottla.journal.bytes=4194304", "log.flush.offset.checkpoint.interval.ms=3600000"
     with started(directory, *settings) as broker:
         producer = Producer({"bootstrap.servers": broker.address, "linger.ms": 0, "log_level": 0})
 
@@ -26,16 +26,12 @@ def kill_while_journaling(directory):
             journal = directory / "ottla-journal"
             return journal.exists() and values[-1] in journal.read_bytes()
 
+        while not (directory / SEGMENT).with_name("resume-points").exists():
+            assert not is_journaled(900_000) and len(values) < 5
         wait_until(is_journaled, "the journal")
         size_bytes = (directory / SEGMENT).stat().st_size
         assert all(is_journaled(40_000) for _ in range(JOURNALED))  # enough for a fetch to use sendfile
         broker.kill()
-    return values, size_bytes
-
-
-def cut_power(directory):
-    """Return the acknowledged values. The segment is torn within the first of the last `JOURNALED`."""
-    values, size_bytes = kill_while_journaling(directory)
     os.truncate(directory / SEGMENT, size_bytes + 100)
     return values
 

@@ -37,6 +37,7 @@ from tests.interop.crossing.work import (
 from tests.interop.dump_tool import complaints, dump
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
+from tests.support.power_cut import JOURNALED, cut_power, read_values
 
 B = TypeVar("B", bound=BrokerProcess)
 Start = Callable[[B], B]
@@ -115,12 +116,13 @@ def test_from_kafka_to_ottla_and_back(tmp_path: Path, start: Start[BrokerProcess
 def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[BrokerProcess]) -> None:
     """A directory that only Ottla wrote, compacted and trimmed, and did not close."""
     port = find_free_port(2)
-    ottla = CrossedOttla(tmp_path, port, CLEANS)
+    ottla = CrossedOttla(tmp_path, port, CLEANS, "ottla.journal.bytes=262144")
     start(ottla)
     use(ottla)
     work_on(ottla, tmp_path)
     left = look_at(ottla)
     ottla.kill()
+    assert list(tmp_path.glob("*/ottla-journal"))
 
     kafka = CrossedKafka(tmp_path, port, DOES_NOT_CLEAN)
     start(kafka)
@@ -128,6 +130,21 @@ def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[Broke
         CrossedOttla(tmp_path, None).start()
     assert list(differences(left, look_at(kafka))) == []
     assert [line for line in kafka.warnings if NOT_WRITTEN_YET not in line] == []
+
+
+def test_a_journal_is_not_replayed_after_kafka_has_run(tmp_path: Path, start: Start[BrokerProcess]) -> None:
+    """After a power cut, an operator starts Kafka first, which truncates the records that only the journal has."""
+    port = find_free_port(2)
+    controller = f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{port + 1}"
+    values = cut_power(tmp_path / "data", controller, "controller.listener.names=CONTROLLER")
+    kafka = start(CrossedKafka(tmp_path, port, f"log.dirs={tmp_path / 'data'}"))
+    assert read_values(kafka.address) == values[:-JOURNALED]
+    kafka.kill()
+
+    ottla = start(CrossedOttla(tmp_path, None))
+    assert read_values(ottla.address) == values[:-JOURNALED]
+    (kept,) = tmp_path.glob("data/ottla-journal.*.unapplied")
+    assert values[-1] in kept.read_bytes()
 
 
 def snapshots_in(folder: Path) -> set[str]:
