@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 import weakref
@@ -27,6 +28,8 @@ class Span:
         self.size_bytes = size_bytes
         self.is_resident = is_resident
         self.releases = 0
+        self.errors: list[BaseException] = []
+        self.report_error = self.errors.append
 
     def read(self) -> bytes:
         return os.pread(self.file_descriptor, self.size_bytes, self.position)
@@ -81,9 +84,14 @@ class LoopOffload:
         asyncio.get_running_loop().call_soon(callback)
 
     def run(self) -> None:
-        for work, done in self.work:
-            work()
-            done(None)
+        while self.work:
+            work, done = self.work.pop(0)
+            try:
+                work()
+            except OSError as error:
+                done(error)
+            else:
+                done(None)
 
 
 class Pair:
@@ -248,6 +256,25 @@ def test_a_file_that_is_too_short_ends_the_connection(data: tuple[int, bytes]) -
         await pair.gone.wait()
 
         assert short.releases == 1
+
+    run(test)
+
+
+@pytest.mark.parametrize(("size_bytes", "is_resident"), [(10, True), (LARGE, True), (LARGE, False)])
+def test_a_read_error_ends_the_connection_and_is_reported(data, monkeypatch, size_bytes, is_resident) -> None:
+    def fail(*_):
+        raise OSError(errno.EIO, "input/output error")
+
+    for name in ("pread", "preadv", "sendfile"):
+        monkeypatch.setattr(os, name, fail)
+
+    async def test(pair: Pair) -> None:
+        span = Span(data[0], 0, size_bytes, is_resident=is_resident)
+        pair.stream.write_parts([span])
+        if not is_resident:
+            pair.offload.run()
+        await pair.gone.wait()
+        assert (len(span.errors), span.releases) == (1, 1)
 
     run(test)
 

@@ -9,6 +9,7 @@ from tests.simulation.clients.admin import TOPIC_NAMES, Admin
 from tests.simulation.clients.consumers import ClassicMember, Consumer, ConsumerMember, Group, StreamsMember
 from tests.simulation.clients.producers import Producer, TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
+from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
 from tests.simulation.drills import retention_on_a_full_disk, share_backlog
 from tests.simulation.faults import Faults
@@ -17,7 +18,7 @@ from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts
 from tests.simulation.settings import topic_settings
 
-DRILLS = {power_cuts: 0.04, share_backlog: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
+DRILLS = {power_cuts: 0.04, share_backlog: 0.04, corruption: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "streams": StreamsMember}
 

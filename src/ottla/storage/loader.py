@@ -187,7 +187,8 @@ class LogLoader:
     ) -> None:
         """Report a partition as offline. Unless its log is corrupt, `open_log` is repeated until it succeeds."""
         if isinstance(error, CorruptLog):
-            self.registry.location(partition).corruption = error
+            location = self.registry.location(partition)
+            location.corruption, location.is_clean = error, False  # so that the next startup validates it on a thread
             self._context.health.resolve("open", partition)
             self._context.health.report(Problem("corruption", partition, str(error), is_outage=True), _log)
         else:

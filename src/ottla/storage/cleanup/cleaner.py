@@ -74,6 +74,7 @@ class Cleaner:
         "_context",
         "_deletions",
         "_horizons",
+        "_leftovers",
         "_logs",
         "_memory_bytes",
         "_timers",
@@ -101,6 +102,8 @@ class Cleaner:
         """Each log's next delete horizon for tombstones or markers."""
         self._uncleanable: dict[TopicPartition, float] = {}
         """When each log whose compaction failed may be tried again."""
+        self._leftovers: dict[PartitionLog, None] = {}
+        """An ordered set of the logs whose `.cleaned` files could not be deleted."""
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
         self.is_running = False
@@ -116,6 +119,16 @@ class Cleaner:
     def clean(self) -> None:
         """Start compacting the dirtiest eligible log, unless a pass is running."""
         if self.is_running or self._background.is_stopping:
+            return
+        if self._leftovers:
+            log = next(iter(self._leftovers))
+            del self._leftovers[log]
+            self._delete_leftovers(log)
+        else:
+            self._compact_next()
+
+    def _compact_next(self) -> None:
+        if self._background.is_stopping:
             return
         now = self._context.clock.monotonic()
         due = [partition for partition, deadline in self._uncleanable.items() if deadline <= now]
@@ -255,9 +268,25 @@ class Cleaner:
             return
         if error is not None and not self._is_deleted(current):
             self._mark_uncleanable(current.partition, error)
-        leftover = [segment.base_offset for segment in log.segments]
-        work = partial(abort_swap, self._context.filesystem, log.directory, leftover)
-        self._background.submit(partial(log.rename_lock.run, work), self._set_idle)
+        self._delete_leftovers(log)
+
+    def _delete_leftovers(self, log: PartitionLog) -> None:
+        """Delete the output of an aborted pass. No other pass may run meanwhile, as it would use the same names."""
+
+        def done(error: BaseException | None) -> None:
+            if self._logs.find_opened(log.partition) is not log:
+                pass  # they were deleted with the log
+            elif error is None:
+                self._context.health.resolve("deletion", log.partition)
+            else:
+                self._leftovers[log] = None
+                message = f"{log.partition}: cannot delete the output of an aborted compaction: {error}"
+                self._context.health.report(Problem("deletion", log.partition, message), _log)
+            self._set_idle(None)
+
+        self.is_running = True
+        work = partial(abort_swap, self._context.filesystem, log.directory)
+        self._background.submit(partial(log.rename_lock.run, work), done)
 
     def _on_cleaned(self, current: _Pass) -> None:
         partition, compaction = current.partition, current.compaction
@@ -296,8 +325,8 @@ class Cleaner:
     def _set_idle(self, error: BaseException | None) -> None:
         self.is_running = False
         if error is not None:
-            _log.warning("cannot checkpoint or clean up after compaction; the next pass repeats it: %s", error)
-        self.clean()
+            _log.warning("cannot write the cleaner checkpoint; the next pass repeats it: %s", error)
+        self._compact_next()
 
     def forget(self, partition: TopicPartition) -> None:
         """Drop the state of a deleted partition, whose name may be reused."""

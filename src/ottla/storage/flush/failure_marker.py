@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Final
 
 from ottla.storage.fs.files import File, FileSystem
@@ -41,7 +42,7 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
     flushed_offset = int(text) if text.isdecimal() else 0
     ends = [base_offset for base_offset, _ in log_paths[1:]]
     last = flushed_offset + 1
-    affected = [path for (_, path), end in zip(log_paths, [*ends, last], strict=True) if end > flushed_offset]
+    affected = [path for (_, path), end in zip(log_paths, [*ends, last], strict=False) if end > flushed_offset]
     for path in affected:
         _copy(filesystem, path)
     filesystem.sync_directory(directory)
@@ -53,13 +54,9 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
 def _copy(filesystem: FileSystem, path: str) -> None:
     """Replace a file with a synced copy."""
     filesystem.remove(path + ".tmp")
-    source, copy = filesystem.open(path), filesystem.open(path + ".tmp", create=True)
-    try:
+    with closing(filesystem.open(path)) as source, closing(filesystem.open(path + ".tmp", create=True)) as copy:
         _copy_bytes(source, copy)
         copy.sync()
-    finally:
-        source.close()
-        copy.close()
     filesystem.rename(path + ".tmp", path)
 
 

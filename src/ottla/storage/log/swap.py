@@ -51,11 +51,11 @@ def commit_swap(filesystem: FileSystem, directory: str, base_offset: int) -> Non
     filesystem.sync_directory(directory)
 
 
-def abort_swap(filesystem: FileSystem, directory: str, bases: Sequence[int]) -> None:
+def abort_swap(filesystem: FileSystem, directory: str) -> None:
     """Delete the `.cleaned` files of an aborted swap. Raises `OSError`."""
-    for base_offset in bases:
-        for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
-            filesystem.remove(f"{directory}/{format_offset(base_offset)}{suffix}{CLEANED_SUFFIX}")
+    for name in filesystem.list(directory):
+        if name.endswith(CLEANED_SUFFIX) and is_log_file(name):
+            filesystem.remove(f"{directory}/{name}")
 
 
 class SwapCompletion:

@@ -1,0 +1,234 @@
+"""Recovery tells a torn tail from corruption, and a repair loses only what is corrupt."""
+
+from contextlib import suppress
+from itertools import count
+from random import Random
+
+import pytest
+
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicId
+from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
+from ottla.storage.tools.repair import repair_partition
+from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import TP
+from tests.support.batches import batch
+
+VALUES = {offset: b"value-%d" % offset for offset in range(8)}
+
+
+def filled(**options):
+    log = SimulatedPartition(**options)
+    for value in VALUES.values():
+        log.append(value)
+    return log
+
+
+def without(*offsets):
+    return {offset: value for offset, value in VALUES.items() if offset not in offsets}
+
+
+def check_starts_offline(log):
+    before = log.files(".log", ".jafka")
+    log.start()
+    with pytest.raises(KafkaStorageError, match="ottla storage repair"):
+        log.append(b"new")
+    assert log.manager.health.offline_partitions() == {TP}
+    assert log.files(".log", ".jafka") == before
+
+
+def zero(log, first, last):
+    path, position, _ = log.locate(first)
+    end = sum(log.locate(last)[1:])
+    log.overwrite(path, position, bytes(end - position))
+
+
+@pytest.mark.parametrize("offset", [0, 3, 5, 7], ids=["first", "before a roll", "middle", "last"])
+def test_a_flipped_bit_anywhere_in_a_batch_costs_only_that_batch(offset):
+    undetectable = {*range(LEADER_EPOCH_AT, MAGIC_AT), *(range(4, 8) if offset == 7 else ())}  # outside the checksum
+    for byte in sorted(set(range(HEADER_BYTES + 4)) - undetectable):
+        log = filled(internal_segment_bytes=320, fsync=bool(byte % 2))
+        log.kill()
+        path, position, size = log.locate(offset)
+        log.flip(path, position + byte, byte % 8)
+        corrupt = log.disk.read(path)[position : position + size]
+        check_starts_offline(log)
+        assert f" {offset}" in log.repair().partition("lost offset")[2]
+        assert log.read_committed() == without(offset)
+        assert list(log.files(".removed").values()) == [corrupt]
+        assert log.append(b"new") >= len(VALUES)
+
+
+@pytest.mark.parametrize("evidence", ["checkpoint", "earlier startup"])
+def test_a_reboot_does_not_excuse_corruption_of_durable_records(evidence):
+    log = filled()
+    zero(log, 2, 3)
+    if evidence == "checkpoint":
+        log.manager.checkpoint()
+    else:
+        log.kill()
+        check_starts_offline(log)
+    log.cut_power()
+    check_starts_offline(log)
+    assert "lost offsets 2 to 3" in log.repair()
+    assert log.read_committed() == without(2, 3)
+
+
+def test_a_restored_file_brings_the_partition_back():
+    log = filled()
+    ((path, backup),) = log.files(".log").items()
+    zero(log, 2, 2)
+    log.kill()
+    check_starts_offline(log)
+    log.kill()
+    log.disk.write(path, backup)
+    log.start()
+    assert (log.read_committed(), log.problems(), log.files("corrupt")) == (VALUES, set(), {})
+
+
+@pytest.mark.parametrize("size", [1, 16, 17, 60, 70])
+def test_a_torn_write_is_truncated(size):
+    log = filled()
+    log.manager.checkpoint()
+    log.kill()
+    log.disk.open(log.locate(0)[0]).append(batch(b"unacknowledged", base_offset=8)[:size])
+    log.start()
+    assert (log.read_committed(), log.append(b"new"), log.problems()) == (VALUES, 8, set())
+
+
+def test_a_hole_that_a_power_cut_explains_is_truncated_and_saved():
+    log = filled()
+    zero(log, 6, 6)
+    log.cut_power()
+    log.start()
+    assert log.read_committed() == without(6, 7)
+    assert [VALUES[7] in data for data in log.files(".removed").values()] == [True]
+
+
+def test_a_wrong_length_after_a_clean_shutdown_is_no_torn_tail():
+    log = filled()
+    log.stop()
+    path, position, _ = log.locate(5)
+    log.flip(path, position + 9)
+    check_starts_offline(log)
+    log.repair()
+    assert log.read_committed() == without(5)
+
+
+def test_a_batch_within_a_value_is_not_taken_for_a_batch():
+    log = SimulatedPartition()
+    for value in (b"first", batch(b"forged", base_offset=1), b"last"):
+        log.append(value)
+    path, position, _ = log.locate(1)
+    log.flip(path, position + 30)
+    log.repair()
+    assert log.read_committed() == {0: b"first", 2: b"last"}
+
+
+def test_the_checkpoints_of_a_deleted_topic_do_not_apply_to_its_successor():
+    log = filled()
+    log.manager.delete_records(TP, 6)
+    log.advance(0)
+    log.manager.delete(TP)
+    log.topic_id = TopicId(bytes(range(16)))
+    log.manager.create(TP, log.topic_id, log.config)
+    log.append(b"new")
+    log.kill()
+    log.start()
+    assert (log.read_committed(), log.append(b"next"), log.problems()) == ({0: b"new"}, 1, set())
+
+
+def interleaved_transactions():
+    """Producer 1 aborts at offset 3 and then commits in the same epoch, while two others have open transactions."""
+    log = SimulatedPartition()
+    for producer_id, value in ((2, b"two"), (3, b"three"), (1, b"aborted")):
+        log.append_transactional(producer_id, value)
+    log.end_transaction(1, commit=False)
+    log.append_transactional(1, b"committed")
+    for producer_id in (1, 2, 3):
+        log.end_transaction(producer_id, commit=True)
+    log.kill()
+    return log
+
+
+@pytest.mark.parametrize("offset", [3, 5, 7])
+@pytest.mark.parametrize("byte", [0, 18, 22, 50, 69])
+def test_a_marker_with_one_flipped_bit_is_restored(offset, byte):
+    log = interleaved_transactions()
+    before = log.files(".log")
+    path, position, _ = log.locate(offset)
+    log.flip(path, position + byte)
+    assert f"marker at offset {offset} is restored" in log.repair()
+    assert log.files(".log") == before
+
+
+def test_a_lost_abort_marker_is_restored_from_the_transaction_index():
+    log = interleaved_transactions()
+    zero(log, 3, 3)
+    check_starts_offline(log)
+    log.repair()
+    assert log.read_committed() == {0: b"two", 1: b"three", 4: b"committed"}
+
+
+@pytest.mark.parametrize("last", range(3, 8))
+def test_a_lost_marker_neither_exposes_nor_blocks_a_transaction(last):
+    log = interleaved_transactions()
+    zero(log, 3, last)
+    log.disk.remove(*log.files(".txnindex"))
+    assert "producer 1 from offset 2 may have lost its marker" in log.repair(durable_offset=8, was_clean=True)
+    log.append(b"new")
+    assert log.read_committed() == ({4: b"committed", 8: b"new"} if last == 3 else {8: b"new"})
+
+
+def test_a_missing_end_within_a_transaction_needs_a_repair():
+    log = interleaved_transactions()
+    log.start()
+    log.stop()
+    path, position, _ = log.locate(3)
+    log.disk.open(path).truncate(position)
+    check_starts_offline(log)
+    log.repair(durable_offset=8, was_clean=True)
+    log.append(b"new")
+    assert log.read_committed() == {8: b"new"}
+
+
+def test_sequence_numbers_show_that_a_gap_held_no_marker():
+    log = SimulatedPartition()
+    for value in VALUES.values():
+        log.append_transactional(1, value)
+    log.end_transaction(1, commit=True)
+    zero(log, 2, 4)
+    log.repair()
+    assert log.read_committed() == without(2, 3, 4)
+
+
+def test_a_repair_can_be_interrupted_anywhere():
+    for step in count():
+        log, faults = interleaved_transactions(), Faults(Random(step), cut_at=step)
+        zero(log, 3, 3)
+        with suppress(PowerCut):
+            repair_partition(FaultyFileSystem(log.disk, faults), log.directory)
+        log.disk = log.disk.cut_power(Random(step))
+        log.repair()
+        values = log.read_committed()
+        assert (values.get(2), values[4]) == (None, b"committed")
+        assert bytes(78) in log.files(".removed").values()
+        if not faults.is_cut:
+            break
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+@pytest.mark.parametrize("byte", [0, 3, 4, 5, 7, 12])
+def test_a_jafka_log_keeps_positions_and_offsets(is_indexed, byte):
+    log = filled(ottla_format="jafka")
+    if is_indexed:
+        log.stop()
+        log.start()
+    log.kill()
+    ((path, data),) = log.files(".jafka").items()
+    log.flip(path, 2 * len(data) // len(VALUES) + byte)
+    check_starts_offline(log)
+    assert "1 placeholder" in log.repair()
+    assert log.read_committed() == VALUES | {2: bytes(len(VALUES[2]))}
+    assert log.disk.size(path) == len(data)

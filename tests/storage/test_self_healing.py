@@ -1,0 +1,171 @@
+"""Storage recovers without a restart from every error but a failed fsync, and its costs do not grow with history."""
+
+import errno
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from ottla.errors import KafkaStorageError
+from ottla.model import TopicId
+from ottla.testing.clock import START_WALL_MS
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import A_DAY_MS, TP
+
+OBSOLETE = (".deleted", ".cleaned", ".swap")
+SMALL_JAFKA_FILES = {"ottla.jafka.file.size": "20"}
+
+
+def settle(log):
+    for seconds in (2, 2, 301, 61, 2, 61, 61):
+        log.advance(seconds)
+
+
+def retried(log, operation, *arguments, **options):
+    for _ in range(20):
+        with suppress(KafkaStorageError):
+            return operation(*arguments, **options)
+        assert log.manager.health.offline_partitions() == {TP}
+        log.advance(2)
+    pytest.fail(f"still failing: {log.manager.health.problems()}")
+
+
+def compaction(log):
+    retried(log, log.append, b"old", key=b"k")
+    retried(log, log.append_transactional, 1, b"aborted", key=b"k")
+    retried(log, log.end_transaction, 1, commit=False)
+    for key in (b"k", b"last"):
+        retried(log, log.append, b"new" * 30, key=key)
+    return {3: b"new" * 30, 4: b"new" * 30}
+
+
+def retention(log):
+    for _ in range(3):
+        retried(log, log.append, b"expiring")
+    return {}
+
+
+def recreation(log):
+    retried(log, log.append, b"old")
+    log.advance(61)
+    log.topic_id = TopicId(bytes(range(16)))
+    with suppress(KafkaStorageError):
+        log.manager.delete(TP)
+    with suppress(KafkaStorageError):
+        log.manager.create(TP, log.topic_id, log.config)
+    retried(log, log.append, b"new")
+    return {0: b"new"}
+
+
+def move(log):
+    values = {retried(log, log.append, b"value"): b"value" for _ in range(3)}
+    for _ in range(20):
+        with suppress(KafkaStorageError):
+            log.manager.directory_admin.move_to_directory(TP, "/other")
+            break
+    log.directory = f"/other/{TP}"
+    return values
+
+
+@pytest.mark.parametrize(("error", "duration"), [(errno.EIO, 1), (errno.ENOSPC, 4), (errno.EMFILE, 3)])
+@pytest.mark.parametrize(
+    ("scenario", "options"),
+    [
+        (compaction, {"cleanup_policy": ("compact",), "min_cleanable_dirty_ratio": 0.01}),
+        (retention, {"retention_ms": 100_000}),
+        (retention, {"retention_ms": 100_000, "ottla_format": "jafka", "properties": SMALL_JAFKA_FILES}),
+        (recreation, {}),
+        (move, {"properties": {"log.dirs": "/data,/other"}}),
+    ],
+    ids=["compaction", "retention", "jafka", "recreation", "move"],
+)
+def test_errors_from_any_file_operation_on_are_overcome(scenario, options, error, duration, monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    for first in count():
+        log, calls = SimulatedPartition(internal_segment_bytes=170, **options), count(-first)
+        log.faults.error = error
+        log.faults.fails = lambda call, _, calls=calls: "sync" not in call and 0 <= next(calls) < duration
+        expected = scenario(log)
+        settle(log)
+        log.faults.fails = None
+        settle(log)
+        assert (log.problems(), log.files(*OBSOLETE), log.read_committed()) == (set(), {}, expected), first
+        assert not [name for one in log.manager.directories for name in log.disk.list(one.path) if "t-0." in name]
+        offsets = log.logs.offsets(TP)
+        log.cut_power()
+        log.start()
+        assert (log.logs.offsets(TP), log.read_committed()) == (offsets, expected), first
+        if next(calls) <= 0:
+            break
+
+
+def fill_disk(log):
+    log.faults.error = errno.ENOSPC
+    log.faults.fails = lambda call, _: call in ("append", "write", "replace")
+
+
+@pytest.mark.parametrize("log_format", ["kafka", "jafka"])
+def test_an_outage_ends_without_another_append(log_format):
+    log = SimulatedPartition(ottla_format=log_format)
+    log.append(b"first")
+    fill_disk(log)
+    with pytest.raises(KafkaStorageError):
+        log.append(b"second")
+    log.advance(5)
+    assert log.manager.health.offline_partitions() == {TP}
+    log.faults.fails = None
+    log.advance(1)
+    assert not log.problems()
+
+
+@pytest.mark.parametrize("log_format", ["kafka", "jafka"])
+@pytest.mark.parametrize("batches", [1, 3])
+def test_retention_empties_a_log_on_a_full_disk(log_format, batches):
+    log = SimulatedPartition(
+        ottla_format=log_format, retention_ms=1000, internal_segment_bytes=170, properties=SMALL_JAFKA_FILES
+    )
+    for _ in range(batches):
+        log.append(b"expiring value")
+    fill_disk(log)
+    settle(log)
+    assert not any(log.files(".log", ".jafka", ".deleted").values())
+    log.cut_power()
+    log.start()
+    assert log.append(b"new") == batches
+
+
+@pytest.mark.parametrize("event", ["roll", "expiration check", "kill", "stop"])
+def test_a_retry_of_old_records_is_a_duplicate(event):
+    log = SimulatedPartition()
+    old = {"producer": (1, 0, 0), "timestamp_ms": START_WALL_MS - 2 * A_DAY_MS}
+    log.append(b"once", **old)
+    log.manager.log(TP).roll()
+    if event in ("kill", "stop"):
+        getattr(log, event)()
+        log.start()
+    if event != "roll":
+        log.advance(601)
+    assert log.append(b"once", **old) == 0
+    log.advance(A_DAY_MS / 1000)
+    assert not log.logs.producers(TP)
+
+
+def test_aborts_only_append_to_the_transaction_index():
+    log, calls = SimulatedPartition(), []
+    log.faults.fails = lambda call, path: path.endswith(".txnindex") and calls.append(call)
+    for _ in range(20):
+        log.append_transactional(1, b"aborted")
+        log.end_transaction(1, commit=False)
+    assert (calls.count("append"), {"write", "truncate", "remove"} & set(calls)) == (20, set())
+    assert [len(data) for data in log.files(".txnindex").values()] == [20 * 34]
+
+
+def test_only_a_few_segments_keep_their_indexes_in_memory():
+    log = SimulatedPartition(internal_segment_bytes=100)
+    for _ in range(20):
+        log.append(b"value")
+    for _ in ("after rolls", "after a search"):
+        log.logs.offset_for_timestamp(TP, START_WALL_MS + 1)
+        assert sum(segment.has_indexes for segment in log.manager.log(TP).segments) <= 5
+        log.stop()
+        log.start()
