@@ -142,6 +142,11 @@ def test_listen_keeps_the_best_protected_listener(configure, tmp_path, lines, na
     assert configure(tmp_path / "file", "--listen", "127.0.0.1:7").listeners == ((name, "127.0.0.1", 7, protocol),)
 
 
+def test_listen_does_not_take_an_unknown_listener_for_plaintext(configure):
+    with pytest.raises(ConfigError, match="no entry for CLIENT"):
+        configure("--listen", "127.0.0.1:7", KAFKA_LISTENERS="CLIENT://:1", KAFKA_SSL_CLIENT_AUTH="required")
+
+
 def test_a_repeated_line_is_reported(configure, tmp_path):
     (tmp_path / "file").write_text("listeners=SSL://:1\nlisteners=PLAINTEXT://:1")
     assert configure(tmp_path / "file").warnings == [
@@ -187,3 +192,10 @@ def test_one_node_of_a_kafka_cluster_is_refused(configure, tmp_path, environment
     with pytest.raises(ConfigError, match=r"controller\.quorum.*ottla\.cluster\.database"):
         configure("--container", tmp_path, **environment)
     configure("--read-only", tmp_path, **environment)
+
+
+def test_reliance_on_bitnami_defaults_is_reported(configure, tmp_path, monkeypatch):
+    monkeypatch.setattr(container, "BITNAMI_VOLUME", str(tmp_path))
+    certificates, volume = configure(*ENTRYPOINT, KAFKA_CFG_LISTENERS="SSL://:9092").warnings
+    assert "KAFKA_TLS_CLIENT_AUTH" in certificates
+    assert "KAFKA_CFG_LOG_DIRS" in volume

@@ -12,8 +12,8 @@ from tests.support.ports import find_free_port
 def test_the_examples_work(tmp_path):
     commands, acls, quotas, program = (
         block
-        for page in ("security", "security/acls", "security/quotas", "security/clients")
-        for block in left_to(ROOT / f"docs/{page}.md", "tests/security/test_documentation.py::test_the_examples_work")
+        for page in ("docs/security.md", "docs/security/acls.md", "docs/security/quotas.md", "docs/security/clients.md")
+        for block in left_to(ROOT / page, "tests/security/test_documentation.py::test_the_examples_work")
     )
     (tmp_path / "example.py").write_text(program.text)
     script = f"""

@@ -35,6 +35,8 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     config = BrokerConfig.from_properties(properties)
     if options.container is not None and _holds_unused_data(options.container, config):
         warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
+    if bitnami_properties(os.environ):
+        warnings += _missing_bitnami_defaults(config)
     if options.read_only is None and not config.is_clustered:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
@@ -89,6 +91,16 @@ def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volu
     for name in moves + [name for name in ("node.id", "broker.id") if bitnami.get(name, node_id).strip() != node_id]:
         del bitnami[name]
         warn(f"KAFKA_CFG_{name.upper().replace('.', '_')} is ignored: {directory} holds the data of node {node_id}")
+
+
+def _missing_bitnami_defaults(config: BrokerConfig) -> Iterator[str]:
+    """A compose file for Bitnami's image may rely on its defaults for client certificates and the data volume."""
+    for listener in config.listeners:
+        if listener.security_protocol == "SSL" and "ssl.client.auth" not in config.for_listener(listener.name).raw:
+            yield f"listener {listener.name} accepts clients without a certificate; set KAFKA_TLS_CLIENT_AUTH"
+    volume = container.BITNAMI_VOLUME
+    if os.path.isdir(volume) and not config.log_dirs[0].startswith(volume):
+        yield f"the volume in {volume} is not used; set KAFKA_CFG_LOG_DIRS={volume}/kafka/data"
 
 
 def _check_single_node(config: BrokerConfig, warn: Warn) -> None:

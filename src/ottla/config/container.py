@@ -12,6 +12,7 @@ from ottla.model import parse_uuid
 
 MOUNTED_PROPERTIES: Final = "/mnt/shared/config/server.properties"
 SECRETS: Final = "/etc/kafka/secrets"
+BITNAMI_VOLUME: Final = "/bitnami"
 
 
 def cluster_id_properties(environment: Mapping[str, str], *, is_container: bool) -> dict[str, str]:
