@@ -131,7 +131,8 @@ class Connection:
         return self._stream.last_active
 
     def enter(self) -> None:
-        self._listener.begin(self._stream, Peer(self._listener.name, self.host, self._port))
+        listener = self._listener
+        listener.begin(self._stream, Peer(listener.name, self.host, self._port, local_port=listener.port))
 
     def refuse(self) -> None:
         _log.warning("connection refused: limit reached", extra={"listener": self._listener.name, "peer": self.host})
@@ -156,7 +157,7 @@ class Listener:
         self.name = name
         self.host = ""
         self.port = 0
-        self._dialect = dialect
+        self.dialect = dialect
         self._gate = gate
         self._idle = idle
         self._memory = memory
@@ -172,6 +173,19 @@ class Listener:
     def connection_count(self) -> int:
         """The number of open connections, including those waiting for admission."""
         return len(self._connections)
+
+    def duplicate(self) -> Listener:
+        """Return an unbound listener with the same name, protocol and limits."""
+        return Listener(
+            self.name,
+            self.dialect,
+            gate=self._gate,
+            idle=self._idle,
+            memory=self._memory,
+            offload=self._offload,
+            clock=self._clock,
+            sockets=self._socket_settings,
+        )
 
     async def bind(self, host: str, port: int) -> None:
         """Bind without accepting connections, and set `host` and `port` to the bound address. Raises `OSError`."""
@@ -223,7 +237,7 @@ class Listener:
     def begin(self, stream: Stream, peer: Peer) -> None:
         """Start serving an admitted connection."""
         self._idle.add(stream)
-        stream.begin(self._dialect.connect(stream, peer))
+        stream.begin(self.dialect.connect(stream, peer))
 
     def _new_stream(self) -> Stream:
         return Stream(self._on_accepted, self._on_closed, self._offload, self._clock, self._memory)

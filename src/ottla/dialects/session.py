@@ -24,6 +24,7 @@ class Peer(NamedTuple):
     port: int
     principal: str = ANONYMOUS
     """The identity in the TLS client certificate. SASL sets the principal later, on the request context."""
+    local_port: int = 0
 
 
 class Encryption(Protocol):

@@ -72,6 +72,8 @@ class TopicsListener(Protocol):
 class MetadataController(ABC):
     """This broker's only writer of metadata. Other code reads `view`."""
 
+    changes_wait = True
+
     def __init__(
         self,
         state: MetadataState,
@@ -362,7 +364,7 @@ class MetadataController(ABC):
         return self._run_now(self.change(lambda: decision))
 
     def _run_now(self, steps: Steps[Committed[ResultT]]) -> Committed[ResultT]:
-        assert not self._state.is_clustered, "changes in a cluster wait, so they must run as steps"
+        assert not self.changes_wait, "changes in a cluster wait, so they must run as steps"
         return run_to_completion(steps)
 
     # -- replay --

@@ -78,6 +78,8 @@ class MetadataStore(StateStore, Protocol):
 class LocalController(MetadataController):
     """A controller whose changes never wait or conflict."""
 
+    changes_wait = False
+
     def __init__(
         self,
         store: MetadataStore,

@@ -66,7 +66,7 @@ class ClusterGate(Interceptor):
         return self._produce_when_ready(exchange, request)
 
     def on_response(self, exchange: Exchange, response: Message | None) -> None:
-        add_leader_hints(response, exchange.header.api_version, exchange.context)
+        add_leader_hints(response, exchange.header.api_version, exchange.context, self._broker.node_id)
 
     def _handle_when_current(self, exchange: Exchange) -> Steps[Settled]:
         if self._lease.is_valid():
