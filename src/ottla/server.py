@@ -100,6 +100,11 @@ class Server:
         listener = self.listeners[0]
         return f"[{listener.host}]:{listener.port}" if ":" in listener.host else f"{listener.host}:{listener.port}"
 
+    @property
+    def failure(self) -> asyncio.Future[str] | None:
+        """For a cluster broker, completes with the reason if it can never serve again and should be stopped."""
+        return None if self.control is None else self.control.failure
+
     def readiness_problems(self) -> list[str]:
         """Return why the started broker cannot serve its clients; an empty list if it can."""
         return self.broker.health.outages()

@@ -31,11 +31,11 @@ class Node(OttlaBroker):
 class Cluster:
     """Three brokers with the interface of one interop broker. Leaving the block fails if any logged a traceback."""
 
-    def __init__(self, folder, services, *settings, node_ids=(1, 2, 3)):
+    def __init__(self, folder, services, *settings, node_ids=(1, 2, 3), settings_of=lambda node_id: ()):
         shared = {"ottla.cluster.lease.ms": LEASE_SECONDS * 1000, **services}
         settings = (*(f"{name}={value}" for name, value in shared.items()), *settings)
         self.nodes = [
-            Node(folder / str(node_id), port, f"node.id={node_id}", *settings)
+            Node(folder / str(node_id), port, f"node.id={node_id}", *settings, *settings_of(node_id))
             for node_id, port in zip(node_ids, free_ports(len(node_ids)), strict=True)
         ]
         self.address = self.nodes[0].address

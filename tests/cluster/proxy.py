@@ -6,13 +6,15 @@ import socket
 import threading
 from contextlib import suppress
 
+EXPIRED_TOKEN = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n<Error><Code>ExpiredToken</Code></Error>"
+
 
 class Proxy:
     """Forwards to `target_port`, which may be changed. Clear `requests` or `responses` to hold that direction."""
 
     def __init__(self, target_port):
         self.target_port = target_port
-        self.is_down = False
+        self.is_down, self._rejection = False, b""
         self.requests, self.responses = threading.Event(), threading.Event()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -28,13 +30,17 @@ class Proxy:
         self.cut()
         self.restore()
 
+    @property
+    def connection_count(self):
+        return len(self._sockets) // 2
+
     def route(self, url):
         """Return a database or store URL that leads through this proxy."""
         return url.replace(f"127.0.0.1:{self.target_port}", f"127.0.0.1:{self.port}")
 
-    def cut(self):
-        """Close all connections, losing held bytes, and reject new ones until `restore`."""
-        self.is_down = True
+    def cut(self, response=b""):
+        """Close all connections, losing held bytes, and reject new ones until `restore`, with this response."""
+        self.is_down, self._rejection = True, response
         for connection in list(self._sockets):
             _shut_down(connection)
 
@@ -60,6 +66,11 @@ class Proxy:
                 back.start()
                 self._forward(client, server, self.requests)
                 back.join()
+            elif self._rejection and client.recv(1 << 18):
+                client.sendall(self._rejection)
+                client.shutdown(socket.SHUT_WR)
+                while client.recv(1 << 18):  # closing with unread bytes would reset the connection
+                    pass
             self._sockets.difference_update((client, server))
 
     def _forward(self, source, target, is_open):

@@ -1,6 +1,7 @@
 """Brokers, PostgreSQL and the store fail under load. Nothing acknowledged is lost, duplicated, reordered or partial.
 
 librdkafka writes numbered records and follows them, while the transaction history checker runs its own producers.
+When the faults stop, every broker must lead and serve again without a restart.
 At the end all brokers and caches are destroyed, and brokers with other ids must serve the same data.
 """
 
@@ -17,7 +18,13 @@ from ottla.client import sync
 from tests.broker.transactions.harness import PARTITIONS
 from tests.broker.transactions.history import COMMITTED, History
 from tests.cluster.brokers import LEASE_SECONDS, Cluster
-from tests.cluster.proxy import Proxy
+from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
+from tests.support.polling import wait_until
+from tests.support.process import command, refused
+from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster
+from ottla.cluster.tools.health import read_health
+from ottla.cluster.store import ObjectStore
+from ottla.cli.commands.ready import why_not_ready
 from tests.cluster.routing import RoutedConnection
 from tests.cluster.services import Postgres
 
@@ -77,7 +84,7 @@ class Numbers:
 class Chaos:
     """The system under test, with the interface that `History` expects of a broker."""
 
-    FAULTS = ("kill", "pause", "terminate", "restart_database", "promote_standby", "break_store")
+    FAULTS = ("kill", "pause", "terminate", "restart_database", "promote_standby", "break_store", "silence_database_host", "silence_connections", "refuse_connections", "expire_credentials", "break_cache", "empty_object", "restore_drill")
 
     def __init__(self, cleanup, folder, seaweedfs, seed):
         self.dice = Random(seed)
@@ -86,15 +93,19 @@ class Chaos:
         self._primary = self._enter(Postgres())
         database_url = self._primary.create_database()
         self._add_standby()
-        self._database = self._enter(Proxy(self._primary.port))
-        self._store = self._enter(Proxy(int(seaweedfs.endpoint.rpartition(":")[2])))
+        self._hosts = [self._enter(Proxy(self._primary.port)) for _ in range(2)]
+        self._stores = [self._enter(Proxy(seaweedfs.port)) for _ in range(3)]
+        hosts = ",".join(f"127.0.0.1:{host.port}" for host in self._hosts)
         self._services = {
-            "ottla.cluster.database": self._database.route(database_url),
-            "ottla.cluster.store": self._store.route(seaweedfs.create_store()),
+            DATABASE: database_url.replace(f"127.0.0.1:{self._primary.port}", hosts),
+            STORE: seaweedfs.create_store(),
         }
-        self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS))
+        self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store))
         self._schedule, self.connections = [], []
         self.room = self.connect()
+
+    def _own_store(self, node_id):
+        return [f"{STORE}={self._stores[node_id - 1].route(self._services[STORE])}"]
 
     def connect(self, on_lost=lambda: None):
         self.connections.append(RoutedConnection(self._addresses, on_lost))
@@ -135,14 +146,96 @@ class Chaos:
         self._primary = self._standby
         self._primary.promote()
         self._add_standby()
-        self._database.target_port = self._primary.port
+        for host in self._hosts:
+            host.target_port = self._primary.port
 
     def break_store(self):
-        self._store.responses.clear()  # uploads succeed without the brokers knowing
+        for store in self._stores:
+            store.responses.clear()  # uploads succeed without the brokers knowing
         time.sleep(0.5)
-        self._store.cut()
+        for store in self._stores:
+            store.cut()
         time.sleep(1)
-        self._store.restore()
+        for store in self._stores:
+            store.restore()
+
+    def silence_database_host(self):
+        silent = max(self._hosts, key=lambda host: host.connection_count)
+        silent.requests.clear()
+        self._wait_for(lambda health: any(one.state == "live" for one in health.brokers), "the other host in use")
+        silent.restore()  # delivers the held statements late
+
+    def silence_connections(self):
+        for host in self._hosts:
+            host.silence_connections()
+
+    def refuse_connections(self):
+        """Brokers keep some of their connections and cannot replace the others."""
+        for host in self._hosts:
+            host.is_down = True
+        brokers = "from pg_stat_activity where application_name = 'ottla'"
+        self._primary.sql(f"select pg_terminate_backend(pid) {brokers} and pid % 2 = 0")
+        time.sleep(self.dice.uniform(0, LEASE_SECONDS))
+        for host in self._hosts:
+            host.restore()
+
+    def expire_credentials(self):
+        index = self.dice.randrange(3)
+        self._stores[index].cut(EXPIRED_TOKEN)
+        self._wait_until_given_up(index)
+        self._stores[index].restore()
+
+    def break_cache(self):
+        index = self.dice.randrange(3)
+        cache = self.cluster.nodes[index].data / "cache"
+
+        def replace_with_file():  # repeated, because the broker may create the directory again
+            cache.rename(cache.with_name(f"lost-{time.monotonic_ns()}"))
+            cache.touch()
+            return cache.is_file()
+
+        wait_until(replace_with_file)
+        self._wait_until_given_up(index)
+        cache.unlink()
+
+    def empty_object(self):
+        """The newest WAL object is empty while its partitions move, and is then put back."""
+        newest = """select node_id, object_key from ottla.wal join ottla.lease on id = wal.lease
+                    where object_key is not null order by fenced, wal.seq desc limit 1"""
+        node_id, key = wait_until(lambda: self._primary.sql(newest, self._services[DATABASE])).split("|")
+        store = ObjectStore(self._services[STORE])
+        content = asyncio.run(store.get(key))
+        asyncio.run(store.replace(key, b""))
+        self.cluster.nodes[int(node_id) - 1].restart()
+        asyncio.run(store.replace(key, content))
+
+    def restore_drill(self):
+        self._wait_for(lambda health: any(one.state == "live" for one in health.brokers), "a running production")
+        drill = self._services | {DATABASE: self._primary.copy_database(self._services[DATABASE])}
+        status, message = refused(command(self._folder / "drill", *map("=".join, drill.items())))
+        assert status == 1 and "outdated copy" in message
+
+    def check_liveness(self):
+        self._wait_for(lambda health: not health.problems and all(one.partitions for one in health.brokers), "recovery")
+        wait_until(lambda: asyncio.run(why_not_ready(self.cluster.addresses, WAIT_SECONDS)) is None, "readiness")
+
+    def _wait_until_given_up(self, index):
+        def has_given_up(health):
+            is_reported = any(problem.startswith(f"broker {index + 1}: not a member") for problem in health.problems)
+            return is_reported and not health.brokers[index].partitions
+
+        self._wait_for(has_given_up, f"broker {index + 1} giving up its partitions")
+
+    def _wait_for(self, condition, what):
+        async def read():
+            for node in self.cluster.nodes:
+                node.server.check_running()
+            async with existing_cluster(self._services) as services:
+                return await read_health(services)
+
+        wait_until(
+            lambda: condition(asyncio.run(read())), lambda: f"{what}: {asyncio.run(read())}", seconds=2 * WAIT_SECONDS
+        )
 
     def replace_all_brokers(self):
         self.cluster.destroy()
@@ -181,6 +274,7 @@ def test_acknowledged_data_survives(tmp_path, seaweedfs, rounds, at_least):
 
         history = asyncio.run(disconnecting(chaos, History(chaos).run(rounds * len(Chaos.FAULTS))))
 
+        chaos.check_liveness()
         numbers.should_stop.set()
         for client in clients:
             client.join()

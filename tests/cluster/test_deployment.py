@@ -1,4 +1,4 @@
-"""The commands of docs/cluster.md, `make cluster` and the compose file."""
+"""The commands of the cluster's pages, `make cluster` and the compose file."""
 
 import json
 import re
@@ -22,10 +22,11 @@ PROGRAMS = Path(OTTLA).parent
 
 
 def test_the_pages_commands_work(tmp_path, postgres, database_url, cluster_settings, request):
-    blocks = [block.text for block in left_to(ROOT / "docs/cluster.md", request.node.nodeid)]
+    pages = [ROOT / f"docs/cluster-{task}.md" for task in ("operations", "migration", "backup")]
+    blocks = [block.text for page in pages for block in left_to(page, request.node.nodeid)]
     examples = [line for path, context in leaf_commands() if "cluster " in path for line in example_lines(context)]
     assert set(examples) <= set("\n".join(blocks).splitlines())
-    inspect, import_, export, recover = blocks
+    inspect, remove, import_, export, recover = blocks
     (tmp_path / "cluster.properties").write_text("\n".join(map("=".join, cluster_settings.items())))
 
     def run(script):
@@ -33,12 +34,13 @@ def test_the_pages_commands_work(tmp_path, postgres, database_url, cluster_setti
 
     serve(tmp_path / "ottla-data", fill)
     run(import_)
-    with Cluster(tmp_path, cluster_settings, node_ids=(2,)) as cluster:
+    with Cluster(tmp_path, cluster_settings, node_ids=(3,)) as cluster:
         assert "is healthy" in run(inspect)
         run(f"echo kept | ottla produce orders -b {cluster.address}; pg_dump --clean -f backup.sql {database_url}")
         run(f"echo lost | ottla produce orders -b {cluster.address}")
     run(f"psql -q -v ON_ERROR_STOP=1 -f backup.sql {database_url}")
     run(recover)
+    assert "removed broker 3" in run(remove)
     run(export)
 
     restored = serve(tmp_path / "cache", contents, cluster_settings)

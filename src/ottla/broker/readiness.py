@@ -11,7 +11,9 @@ def readiness_problems(broker: Broker) -> list[str]:
     view = broker.metadata.view
     live = {endpoint.node_id for endpoint in broker.membership.brokers(broker.config.listeners[0].name)}
     factors = {name: broker.config.integer(name) for name in REPLICATION_FACTORS}
-    problems = replication_problems(factors, len(live), set(view.topic_names()))
+    # In a cluster, stopped brokers count as replicas until they are removed.
+    broker_count = len(list(view.brokers())) if view.is_clustered else len(live)
+    problems = replication_problems(factors, broker_count, set(view.topic_names()))
     if view.is_clustered:  # any live broker takes over a partition without a leader
         return problems
     leaderless = [

@@ -200,7 +200,13 @@ SHAPES: Final[dict[str, Shape]] = {
     },
     "cluster import": MIGRATED,
     "cluster export": MIGRATED,
-    "cluster accept-loss": {"cluster_id": "text", "previous_state": "text"},
+    "cluster accept-loss": {
+        "cluster_id": "text",
+        "previous_state": "text",
+        "losses": [{"partition": "text", "first_offset": "number", "last_offset": "number", "effect": "text"}],
+        "held_objects": "number",
+    },
+    "cluster remove-broker": {"node_id": "number", "remaining_brokers": ["number"]},
     "cluster": {
         "cluster_id": "text?",
         "controller_id": "number?",

@@ -149,10 +149,14 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
         http = None if options.http is None else _bind_http(server, options)
         async with http or nullcontext():
             await server.start()
+            if server.failure is not None:
+                server.failure.add_done_callback(lambda _: stopped.set())
             await _report_ready_until(stopped, server, options, http)
     except (ConfigError, StartError) as error:
         return _fail(str(error), EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED)
     await server.stop()
+    if server.failure is not None and server.failure.done():
+        return _fail(server.failure.result(), EXIT_FAILED)
     return 0
 
 

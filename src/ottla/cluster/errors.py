@@ -33,3 +33,7 @@ class LeaseLost(ClusterError):
 
 class CommitsLost(ClusterError):
     """The database no longer has commits that it confirmed."""
+
+
+class NotOwner(CommitsLost):
+    """The store has been used with another or a later version of this database."""

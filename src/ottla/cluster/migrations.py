@@ -39,6 +39,11 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger catch_up_seq before update on lease for each row execute function catch_up_seq()
     """,
+    # See `store_owner.py` and `control/reports.py`.
+    "claims-and-reports": """
+        create table claim (writer text primary key, number bigint not null);
+        create table report (node_id integer primary key, content text not null, expires_at timestamptz not null)
+    """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""
 

@@ -61,7 +61,9 @@ class ClusterEngine:
             self.log = ClusterLog(config, self._clock, self._offload, services, cache)
             self.health.add_check(self.log.problems)
             self._cleanup.push_async_callback(self.log.close)
-            self.control = ControlPlane(config, self._offload, services, self.log)
+            self.control = ControlPlane(
+                config, self._offload, services, self.log, health=self.health, probe_cache=cache.probe
+            )
             self._cleanup.push_async_callback(self.control.close)
             await self.control.open()
         offsets_codec = Codec.of(config.integer("offsets.topic.compression.codec"))

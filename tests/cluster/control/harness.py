@@ -5,8 +5,10 @@ import functools
 import inspect
 from contextlib import AsyncExitStack
 
+from ottla.cli.common.cluster_services import existing_cluster
 from ottla.client import Admin
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.tools.recovery import accept_loss
 from ottla.config.broker_config import BrokerConfig
 from ottla.model import TopicPartition
 from ottla.server import Server
@@ -21,6 +23,8 @@ SETTINGS = {
     "transaction.state.log.num.partitions": "1",
     "ottla.cluster.lease.ms": "60000",
 }
+LARGE = bytes(300_000)
+"""A value that goes to the store instead of the database."""
 SHORT_LEASE = {"ottla.cluster.lease.ms": "1500"}
 
 
@@ -78,6 +82,14 @@ class Nodes:
 
     async def sql(self, statement):
         return await asyncio.to_thread(self.postgres.sql, statement, self.services["ottla.cluster.database"])
+
+    async def tool(self, work, *arguments, **options):
+        """Run a function of `cluster.tools`."""
+        async with existing_cluster(self.services) as services:
+            return await work(services, *arguments, **options)
+
+    async def accept_loss(self):
+        return await self.tool(accept_loss, lambda _: lambda _: None, print, is_deep=False)
 
     async def admin(self, node):
         return await self.cleanup.enter_async_context(Admin(node.server.address))

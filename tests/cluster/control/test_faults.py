@@ -11,11 +11,10 @@ from ottla.broker.transactions.participant import Participant
 from ottla.broker.transactions.state import Status
 from ottla.cluster.control import peers
 from ottla.cluster.control.controller import SharedController
-from ottla.cluster.control.halt import EPOCH_MARGIN, PRODUCER_ID_MARGIN, accept_loss
+from ottla.cluster.control.halt import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.metadata_log import Proposal
 from ottla.cluster.errors import DatabaseError
-from ottla.cluster.services import open_services
 from ottla.dialects.kafka.cluster_gate import ClusterGate
 from ottla.engine import Ticket
 from ottla.errors import NotCoordinator, TopicAlreadyExists, error_for_code
@@ -246,6 +245,7 @@ async def test_a_broker_knows_what_another_has_acknowledged(nodes, monkeypatch):
 
 def no_regression_check(patch):
     patch.setattr(SharedController, "_check_history", lambda *_: None)
+    patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 60)
 
 
 @control(no_regression_check, AssertionError, "kept serving")
@@ -270,7 +270,7 @@ async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_los
     with pytest.raises(StartError, match="halted"):
         await nodes.start(2)
 
-    await accept_loss(await open_services(url, nodes.services["ottla.cluster.store"]))
+    await nodes.accept_loss()
     node = await nodes.start(2)
     await until(lambda: node.led("kept"))
     assert await node.room.read_all("kept") == [(0, b"v")]

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.cluster.data import collector, writer
+from ottla.cluster.data import orphans, writer
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
@@ -198,7 +198,7 @@ async def test_the_promotion_of_an_asynchronous_standby_is_detected(cluster, rep
 
 
 def ignore_object_floor(patch):
-    patch.setattr(collector, "_may_commit", lambda *_: False)
+    patch.setattr(orphans, "_may_commit", lambda *_: False)
 
 
 @control(ignore_object_floor, KafkaStorageError, "does not exist")

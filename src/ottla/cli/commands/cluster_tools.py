@@ -1,4 +1,4 @@
-"""`ottla cluster health|check|import|export|accept-loss`. The optional cluster libraries are imported on use."""
+"""The subcommands of `ottla cluster`. The optional cluster libraries are imported on use."""
 
 from __future__ import annotations
 
@@ -10,11 +10,22 @@ import click
 
 from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster, with_broker_settings
 from ottla.cli.common.options import examples, json_option
-from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, print_table, say_error
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    Refused,
+    count_text,
+    print_json,
+    print_line,
+    print_table,
+    say,
+    say_error,
+)
 from ottla.cli.common.progress import transfer_progress
 
 if TYPE_CHECKING:
     from ottla.cluster.tools.migration import Migrated
+    from ottla.cluster.tools.salvage import Loss
 
 _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.dir", "producer.id.expiration.ms")
 
@@ -25,7 +36,8 @@ _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.di
 async def health(settings: Mapping[str, str], as_json: bool) -> int:
     """Show the state of an Ottla cluster and its brokers.
 
-    Waits for each broker's next heartbeat. Exits with 1 unless every partition has a live leader.
+    Waits for each broker's next heartbeat. Exits with 1 unless every partition has a live leader and no broker
+    reports a problem.
     """
     from ottla.cluster.tools.health import read_health
 
@@ -125,23 +137,56 @@ async def export(settings: Mapping[str, str], directory: str, node_id: int, as_j
 
 @click.command("accept-loss", epilog=examples("ottla cluster accept-loss --yes --properties cluster.properties"))
 @click.option("--yes", "is_confirmed", is_flag=True, help="Confirm that commits missing from the database are lost.")
+@click.option("--deep", "is_deep", is_flag=True, help="Also download all sealed segments to find corruption.")
 @json_option
 @with_broker_settings
-async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, as_json: bool) -> int:
-    """Resume an Ottla cluster that halted or was restored from a backup.
+async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, is_deep: bool, as_json: bool) -> int:
+    """Resume an Ottla cluster that halted, was restored from a backup or lost objects.
 
-    Fences all brokers and skips the leader epochs and producer ids that lost commits may have used.
+    Fences all brokers, makes this database the store's owner, keeps every intact record and lists the rest. Refuses
+    while brokers use the store with another database.
     """
-    from ottla.cluster.control import halt
+    from ottla.cluster.data.orphans import HOLD
+    from ottla.cluster.tools import recovery
+
+    def show(loss: Loss) -> None:
+        text = f"{loss.partition}: offsets {loss.first_offset} to {loss.last_offset} {loss.effect}"
+        (say if as_json else print_line)(text)  # at once, because a second attempt could not list it again
 
     if not is_confirmed:
         raise click.UsageError("This permanently gives up the commits that the database has lost; confirm with --yes")
     async with existing_cluster(settings) as services:
-        await halt.accept_loss(services)
+        with transfer_progress() as start_progress:
+            losses, held = await recovery.accept_loss(services, start_progress, show, is_deep=is_deep)
     if as_json:
-        print_json({"cluster_id": services.cluster_id, "previous_state": services.state})
+        identity = {"cluster_id": services.cluster_id, "previous_state": services.state}
+        print_json({**identity, "losses": [loss._asdict() for loss in losses], "held_objects": held})
     else:
+        if held:
+            print_line(
+                f"{count_text(held, 'object')} that the database does not know will be kept for {HOLD.days} days"
+            )
         print_line(f"cluster {services.cluster_id} is active; restart all brokers and clients")
+    return DONE
+
+
+@click.command("remove-broker", epilog=examples("ottla cluster remove-broker 3 --properties cluster.properties"))
+@click.argument("node_id", type=click.IntRange(0, 2**31 - 1))
+@json_option
+@with_broker_settings
+async def remove_broker(settings: Mapping[str, str], node_id: int, as_json: bool) -> int:
+    """Remove a stopped broker from an Ottla cluster.
+
+    Other brokers replace it in the replica lists. No records move, and starting it again adds it again.
+    """
+    from ottla.cluster.tools import removal
+
+    async with existing_cluster(settings) as services:
+        remaining = await removal.remove_broker(services, node_id)
+    if as_json:
+        print_json({"node_id": node_id, "remaining_brokers": remaining})
+    else:
+        print_line(f"removed broker {node_id}; {count_text(len(remaining), 'broker')} still registered")
     return DONE
 
 
@@ -155,4 +200,4 @@ def _report(verb: str, result: Migrated, *, as_json: bool) -> int:
     return DONE
 
 
-TOOLS: Final = (health, check, import_, export, accept_loss)
+TOOLS: Final = (health, check, import_, export, accept_loss, remove_broker)

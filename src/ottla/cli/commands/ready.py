@@ -30,7 +30,10 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.health import OUTAGES_ENTRY
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 
+FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"
 PAUSE_SECONDS: Final = 0.05
 NO_GROUPS_STATE: Final = "Dead"
@@ -133,11 +136,22 @@ async def _check_brokers(admin: Admin) -> None:
                 )
     described = [await _describe_broker(admin, node_id) for node_id in sorted(live)]
     factors = _replication_factors(described[0])
-    if problems := replication_problems(factors, len(live), {topic.name for topic in topics}):
+    if problems := replication_problems(
+        factors, await _count_registered(admin) or len(live), {topic.name for topic in topics}
+    ):
         raise InvalidReplicationFactor(problems[0])
     for entries in described:
         if OUTAGES_ENTRY in entries and (outages := entries[OUTAGES_ENTRY].value):
             raise BrokerNotAvailable(outages)
+
+
+async def _count_registered(admin: Admin) -> int:
+    """Count the brokers that can be replicas, which include stopped ones. Returns 0 if the cluster cannot say."""
+    connection = await admin.cluster.any_connection()
+    if connection.versions.get(ApiKey.DESCRIBE_CLUSTER, (0, 0))[1] < FENCED_BROKERS_VERSION:
+        return 0
+    request = DescribeClusterRequest(include_fenced_brokers=True)
+    return len((await connection.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)).brokers)
 
 
 async def _describe_broker(admin: Admin, node_id: int) -> dict[str, ConfigEntry]:

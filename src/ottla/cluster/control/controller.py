@@ -22,10 +22,12 @@ from ottla.broker.metadata.registration import BrokerIdentity, bootstrap_records
 from ottla.broker.metadata.state import MetadataState, TopicChanges
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.cluster.control.halt import Regression, check_active
+from ottla.cluster.control.announcements import Announcements
+from ottla.cluster.control.halt import check_active
+from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
 from ottla.cluster.database import Connection, Session
-from ottla.cluster.errors import DatabaseError, LeaseLost
+from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
 from ottla.model import TopicId
@@ -64,6 +66,8 @@ class SharedController(MetadataController):
         self._changes: dict[asyncio.Future[Any], Decide[Any]] = {}
         self._refreshes: list[Callable[[bool], None]] = []
         self._has_work = asyncio.Event()
+        self._announcements = Announcements(identity.node_id, self._has_work.set)
+        self._announced_end = 0
         self._is_stopped = False
         self._snapshot_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
         self._bytes_since_snapshot = 0
@@ -112,7 +116,7 @@ class SharedController(MetadataController):
         return Decision(() if self._state.features else bootstrap_records(FORMAT_LEVELS), None)
 
     def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
-        future = self.propose(decide)
+        future = asyncio.create_task(self._await_peers(self.propose(decide), self._announced_end))
         timer = future.get_loop().call_later(CHANGE_TIMEOUT_SECONDS, future.cancel)
         ended: Promise[object] = Promise()
         future.add_done_callback(ended.resolve)
@@ -121,6 +125,12 @@ class SharedController(MetadataController):
         if future.cancelled():
             raise RequestTimedOut("The cluster's database is unavailable. The change may still take effect.")
         return Committed(future.result(), None)
+
+    async def _await_peers(self, change: asyncio.Future[ResultT], announced_before: int) -> ResultT:
+        result = await change
+        if self._announced_end != announced_before:
+            await self._announcements.wait_for(live_brokers(self._state), self._announced_end)
+        return result
 
     # -- the task --
 
@@ -142,7 +152,12 @@ class SharedController(MetadataController):
         try:
             while True:
                 self._has_work.clear()
+                announced = self._announcements.received_count
                 await self._catch_up()
+                if announced != self._announcements.confirmed_count:
+                    with suppress(DatabaseError):
+                        async with self._session.use(QUERY_SECONDS) as connection:
+                            await self._announcements.confirm(connection, self.end_offset, announced)
                 future = next((one for one in self._changes if not one.done()), None)
                 if future is not None and self.lease_id is not None:
                     await self._attempt(future, self.lease_id)
@@ -162,6 +177,8 @@ class SharedController(MetadataController):
             future.set_exception(error)
             return
         if (not records or await self._append(proposal, lease_id)) and not future.done():
+            if proposal.is_announced:
+                self._announced_end = proposal.batch.end_offset
             future.set_result(result)
         if self._bytes_since_snapshot >= self._snapshot_bytes:
             with suppress(DatabaseError):  # the next change tries again
@@ -194,8 +211,7 @@ class SharedController(MetadataController):
             is_current = False
             try:
                 with suppress(DatabaseError):  # the lease keeper logs outages
-                    async with self._session.use() as connection:
-                        batches = await self._read(connection)
+                    batches = await self._read()
                     self._replay(batches)
                     is_current = True
                     return batches
@@ -204,20 +220,28 @@ class SharedController(MetadataController):
                     call_soon(partial(done, is_current))
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _read(self, connection: Connection) -> Sequence[Batch]:
+    async def _read(self) -> Sequence[Batch]:
+        async with self._session.use(QUERY_SECONDS) as connection:  # a silent connection keeps old ACLs in force
+            await self._announcements.listen(connection)
+            if not await self._is_behind(connection):
+                return ()
+        async with self._session.use() as latest:
+            if latest is not connection:  # it may lead to another server
+                await self._is_behind(latest)
+            batches = await read_batches(latest, self.end_offset)
+            await self._confirm(latest)
+        return batches
+
+    async def _is_behind(self, connection: Connection) -> bool:
         ((state, end_offset, last_attempt),) = await connection.fetch(_POLL, self.end_offset)
         check_active(state)
         self._check_history(end_offset, last_attempt)
-        if end_offset == self.end_offset:
-            return ()
-        batches = await read_batches(connection, self.end_offset)
-        await self._confirm(connection)
-        return batches
+        return bool(end_offset > self.end_offset)
 
     def _check_history(self, end_offset: int, last_attempt: UUID | None) -> None:
         is_rewritten = last_attempt is not None and self._last_attempt not in (None, last_attempt)
         if end_offset < self.end_offset or is_rewritten:
-            raise Regression(f"the database has lost metadata below offset {self.end_offset}")
+            raise CommitsLost(f"the database has lost metadata below offset {self.end_offset}")
 
     async def _confirm(self, connection: Connection) -> None:
         """Commit a write, which proves that the standby has everything read so far."""

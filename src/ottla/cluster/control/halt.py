@@ -18,16 +18,12 @@ PRODUCER_ID_MARGIN: Final = 1_000_000_000
 """Both exceed what the lost commits can have handed out, so that no value known to a client is used again."""
 
 
-class Regression(ClusterError):
-    """The database has lost commits that it confirmed, as after the promotion of an asynchronous standby."""
-
-
 def check_active(state: str) -> None:
     """Raise `ClusterError` unless brokers may run in this state of the cluster."""
     if state == HALTED:
         raise ClusterError(
             "the cluster is halted because its database lost confirmed commits; restore them or accept the loss "
-            "(see docs/cluster.md)"
+            "(see docs/cluster-backup.md)"
         )
     if state != ACTIVE:
         raise ClusterError(f"the cluster is {state}; brokers can run once that is complete")
@@ -40,14 +36,14 @@ async def halt(session: Session) -> None:
         await connection.execute("update lease set fenced = true where not fenced")
 
 
-async def accept_loss(services: Services) -> None:
-    """Continue with what the database has, after a halt or a restore from backup. Restart all brokers afterwards.
+async def resume(services: Services, session: Session) -> None:
+    """Fence all brokers, skip the epochs and producer ids that lost commits may have used, and let brokers join.
 
     Raises:
-        ClusterError: The database is unavailable, or an import or export is in progress.
+        ClusterError: The database is unavailable, or an import is in progress.
     """
-    session = services.database.session()
     async with session.transaction(timeout=60) as connection:
+        await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
         cluster = (await connection.fetch("select state, metadata_end from cluster for update"))[0]
         if cluster["state"] != HALTED:
             check_active(cluster["state"])
@@ -61,4 +57,3 @@ async def accept_loss(services: Services) -> None:
                 records.append(partition_record(topic.topic_id, new))
         await Proposal(state, cluster["metadata_end"], records).append(connection, None)
         await connection.execute("update cluster set state = $1", ACTIVE)
-    session.close()

@@ -7,7 +7,7 @@ drained, and is then handed over in a metadata change.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -25,11 +25,14 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.engine import Offload, SharedLog, Ticket
 from ottla.errors import KafkaError, RequestTimedOut
+from ottla.health import Problem
 
 BRIEF_WAIT_SECONDS: Final = 2.0
 """How long a request waits for metadata or for a load, unless it has its own timeout."""
 RELOAD_SECONDS: Final = 10.0
 """The delay before a partition that failed to load is tried again."""
+SLOW_SECONDS: Final = 15.0
+"""A load or handover that takes longer is reported as an outage."""
 
 _log = logging.getLogger(__name__)
 
@@ -47,6 +50,7 @@ class _Tenure:
 
     partition: Partition
     term: Term
+    waiting_since: float
     phase: _Phase = _Phase.LOADING
     drained: Ticket | None = None
 
@@ -57,13 +61,19 @@ class ClusterLeadership:
     _broker: Broker
 
     def __init__(
-        self, log: SharedLog, lease: Lease, offload: Offload, refresh: Callable[[Callable[[bool], None]], None]
+        self,
+        log: SharedLog,
+        lease: Lease,
+        offload: Offload,
+        refresh: Callable[[Callable[[bool], None]], None],
+        on_failure: Callable[[Exception], None],
     ) -> None:
         """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
         self.log = log
         self.lease = lease
         self._offload = offload
         self._refresh = refresh
+        self._on_failure = on_failure
         self._is_started = False
         self._tenures: dict[Partition, _Tenure] = {}
         self._waiters: dict[Promise[bool], None] = {}
@@ -87,6 +97,19 @@ class ClusterLeadership:
         """Return False while this broker is loading the partition or handing it over."""
         tenure = self._tenures.get(partition)
         return tenure is None or tenure.phase in (_Phase.SERVING, _Phase.FAILED)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield an outage for each partition that this broker owns and fails to serve."""
+        for partition, tenure in self._tenures.items():
+            if tenure.phase is _Phase.SERVING:
+                continue
+            name, seconds = partition.topic_partition, self._broker.clock.monotonic() - tenure.waiting_since
+            if tenure.phase is _Phase.FAILED:
+                remedy = "put the object back, or run `ottla cluster accept-loss`"
+                yield Problem("load", name, f"{partition.load_error}; {remedy}", is_outage=True)
+            elif seconds >= SLOW_SECONDS:
+                activity = "loading" if tenure.phase is _Phase.LOADING else "draining"
+                yield Problem("load", name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 
     # -- waiting --
 
@@ -138,12 +161,12 @@ class ClusterLeadership:
             for partition, wanted in zip(broker.partitions_of(image.name), image.partitions, strict=True):
                 tenure = self._follow(partition, wanted)
                 if tenure is not None and tenure.phase is not _Phase.LEAVING and must_move(wanted, eligible):
-                    tenure.phase = _Phase.LEAVING
+                    tenure.phase, tenure.waiting_since = _Phase.LEAVING, broker.clock.monotonic()
                     self._stop_serving(partition)
                     tenure.drained = self.log.resign(partition.topic_partition)
                     leaving.append(tenure)
         if leaving:
-            broker.time_slices.run(self._hand_over(leaving), lambda _: None, _log_failure)
+            broker.time_slices.run(self._hand_over(leaving), lambda _: None, self._on_failure)
         self.notify()
 
     def forget(self, partition: Partition) -> None:
@@ -159,7 +182,7 @@ class ClusterLeadership:
             self.forget(partition)
         if is_owned and partition not in self._tenures:
             term = Term(partition.topic_id, wanted.partition, wanted.leader_epoch)
-            self._tenures[partition] = _Tenure(partition, term)
+            self._tenures[partition] = _Tenure(partition, term, self._broker.clock.monotonic())
             self._load(self._tenures[partition])
         return self._tenures.get(partition)
 
@@ -212,7 +235,3 @@ class ClusterLeadership:
             with suppress(RequestTimedOut):
                 yield from metadata.change(partial(decide_handover, metadata.view, terms))
                 _log.info("handed over %d partition(s)", len(terms))
-
-
-def _log_failure(error: Exception) -> None:
-    _log.error("a handover failed; restart this broker to release its partitions", exc_info=error)

@@ -29,6 +29,7 @@ SERVE_FOR: Final = 0.8
 
 QUERY_SECONDS: Final = 3.0
 """Short enough to replace a dead connection before a default lease expires."""
+_POLL_SECONDS: Final = 0.1
 
 _log = logging.getLogger(__name__)
 
@@ -167,6 +168,21 @@ class LeaseKeeper:
             if lease.silent_seconds * 1000 < timeout_ms or not await _fence_if_silent(connection, lease_id, beat):
                 watched[lease_id] = lease
         self.watched = watched
+
+
+async def find_silent_leases(session: Session) -> set[UUID]:
+    """Return the unfenced leases that are not renewed within their timeout. Raises `DatabaseError`."""
+
+    async def read() -> set[tuple[UUID, int, int]]:
+        async with session.use() as connection:
+            rows = await connection.fetch("select id, beat, timeout_ms from lease where not fenced")
+        return {(lease, beat, timeout_ms) for lease, beat, timeout_ms in rows}
+
+    unchanged, started = await read(), time.monotonic()
+    while any(time.monotonic() - started < timeout_ms / 1000 for _, _, timeout_ms in unchanged):
+        await asyncio.sleep(_POLL_SECONDS)
+        unchanged &= await read()
+    return {lease for lease, _, _ in unchanged}
 
 
 async def _fence_if_silent(connection: Connection, lease_id: UUID, beat: int) -> bool:

@@ -20,6 +20,7 @@ from ottla.broker.metadata.records import (
     encode_record,
 )
 from ottla.broker.metadata.state import MetadataState
+from ottla.cluster.control.announcements import announce, needs_announcement
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData, LeaseLost
 from ottla.cluster.ownership import Assignment, assign_partitions, delete_topics
@@ -43,6 +44,7 @@ class Proposal:
     def __init__(self, state: MetadataState, base_offset: int, records: Sequence[MetadataRecord]) -> None:
         values = [encode_record(record, state.metadata_version) for record in records]
         self.batch = Batch(base_offset, base_offset + len(values), uuid4(), values)
+        self.is_announced = needs_announcement(records)
         self._leases = {broker.node_id: UUID(bytes=broker.incarnation_id) for broker in state.brokers()}
         self._fenced: list[UUID] = []
         self._assignments: list[Assignment] = []
@@ -85,6 +87,8 @@ class Proposal:
             await connection.execute("update lease set fenced = true where id = any($1::uuid[])", self._fenced)
         await assign_partitions(connection, self._assignments)
         await delete_topics(connection, self._deleted)
+        if self.is_announced:
+            await announce(connection)
         return True
 
 

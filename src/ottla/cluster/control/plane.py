@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -24,24 +24,29 @@ from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import BrokerIdentity
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
+from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.cluster.control.controller import POLL_SECONDS, SharedController
-from ottla.cluster.control.halt import Regression, check_active, halt
+from ottla.cluster.control.halt import check_active, halt
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.membership import ClusterMembership
+from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
-from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.control.startup import rule_out_copy
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
+from ottla.health import Health
 
 HANDOVER_SECONDS: Final = 10.0
 """How long a stopping broker tries to hand over. Its remaining partitions then fail over."""
 LEAVE_SECONDS: Final = 2.0
+HALT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 1.0
 _DRAIN_POLL_SECONDS: Final = 0.01
 
@@ -64,7 +69,18 @@ class ControlPlane:
 
     _peer: PeerIdentity
 
-    def __init__(self, config: BrokerConfig, offload: Offload, services: Services, log: LeasedLog) -> None:
+    def __init__(
+        self,
+        config: BrokerConfig,
+        offload: Offload,
+        services: Services,
+        log: LeasedLog,
+        *,
+        health: Health,
+        probe_cache: Callable[[], None],
+    ) -> None:
+        self.failure: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """Completes with the reason if this broker can never serve again. Its process should then exit."""
         self._config = config
         self._offload = offload
         self._services = services
@@ -74,33 +90,41 @@ class ControlPlane:
         self.metadata = SharedController(services.database.session(), self._identity, config, self._on_replayed)
         self._view = self.metadata.view
         self.membership = ClusterMembership(self._view)
-        self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh)
+        self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh, self._fail)
+        health.add_check(self.leadership.problems)
         timeout_ms = config.integer("ottla.cluster.lease.ms")
-        self._keeper = LeaseKeeper(services.database.session(), self._view, self, timeout_ms)
+        self._session = services.database.session()
+        self._keeper = LeaseKeeper(self._session, self._view, self, timeout_ms)
+        self._monitor = Monitor(config, services, self._session, health=health, member=self, probe_cache=probe_cache)
         self.network = PeerNetwork(self._view, self._lease, self._keeper)
         self._eligible: frozenset[int] = frozenset()
         self._tasks: set[asyncio.Task[None]] = set()
         self._joining: asyncio.Task[None] | None = None
         self._failover: asyncio.Task[None] | None = None
+        self._leaving: asyncio.Task[None] | None = None
         self._is_stopping = False
-        self._failure: str | None = None
+        self._absence = "it is starting"
 
     def create_peers(self, broker: Broker) -> ClusterPeers:
         return ClusterPeers(broker, self._offload.call_soon, self.network)
 
+    @property
+    def is_member(self) -> bool:
+        return self._lease.incarnation_id is not None
+
     def problems(self) -> list[str]:
         """Return why this broker cannot serve; an empty list if it can."""
-        if self._failure is not None:
-            return [self._failure]
-        if self._lease.incarnation_id is None:
-            return ["this broker is not a member of the cluster; it joins once the database and the store respond"]
+        if not self.is_member:
+            return [f"not a member of the cluster: {self._absence}"]
         return [] if self._lease.is_valid() else [f"cannot renew the lease in {self._services.database.name}"]
 
     # -- start and stop --
 
     async def open(self) -> None:
-        """Load the metadata. Raises `ClusterError` or `MetadataRefused`."""
+        """Check that this broker may join, and load the metadata. Raises `ClusterError` or `MetadataRefused`."""
         check_active(self._services.state)
+        check_matches_peers(self._config, await self._monitor.read_peers())
+        await rule_out_copy(self._services, self._session)
         await self.metadata.load()
 
     def advertise_peer(self, host: str, port: int) -> None:
@@ -114,9 +138,12 @@ class ControlPlane:
         self._joining = asyncio.create_task(self._join(is_startup=True))
         while not self._joining.done():  # `_rejoin` may replace it
             await asyncio.wait([self._joining])
-        if self._failure is not None:
-            raise ClusterError(self._failure)
+        if self.failure.done():
+            raise ClusterError(self.failure.result())
         self._joining.result()
+        await self._monitor.report()
+        self._spawn(self._monitor.run_probes())
+        self._spawn(self._monitor.run_reports())
 
     async def hand_over(self) -> None:
         """Pass all partitions to other brokers, while clients are still connected and can be redirected."""
@@ -135,7 +162,9 @@ class ControlPlane:
         """Leave the cluster. If the database is unavailable, the lease is left to expire."""
         self._stop_joining()
         incarnation_id = self._lease.incarnation_id
-        self._drop_partitions()
+        self._drop_partitions("it is stopping")
+        if self._leaving is not None:
+            await asyncio.wait([self._leaving], timeout=HALT_SECONDS)
         if incarnation_id is not None:
             with suppress(TimeoutError):
                 fenced = self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
@@ -145,10 +174,13 @@ class ControlPlane:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._monitor.sign_off(), LEAVE_SECONDS)
 
     # -- joining --
 
     async def _join(self, *, is_startup: bool = False) -> None:
+        await self._monitor.claim_store()
         lease_id = uuid4()
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
@@ -182,38 +214,34 @@ class ControlPlane:
                 is_reported = True
             await asyncio.sleep(POLL_SECONDS)
 
-    def _rejoin(self, reason: str, *, delay_seconds: float = 0.0) -> None:
-        self._drop_partitions()
+    def _rejoin(self, reason: str, *, is_faulty: bool) -> None:
+        self._drop_partitions(reason)
         if not self._is_stopping and self._joining is not None:
-            _log.warning("%s; dropping all partitions and joining again", reason)
+            _log.warning("%s; dropping all partitions and joining again%s", reason, " once fit" if is_faulty else "")
             self._joining.cancel()
-            self._joining = self._spawn(self._join_again(delay_seconds))
+            self._joining = self._spawn(self._join_again(is_faulty=is_faulty))
 
-    async def _join_again(self, delay_seconds: float) -> None:
+    async def _join_again(self, *, is_faulty: bool) -> None:
         self.metadata.lease_id = None
         await self._keeper.release()
-        await asyncio.sleep(delay_seconds)
-        while self._lease.incarnation_id is None:
+        if is_faulty:
+            await self._monitor.wait_until_fit()
+        while not self.is_member:
             try:
-                if delay_seconds:  # a broker that cannot upload must not take partitions from those that can
-                    await self._probe_store()
                 await self._join()
-            except ClusterError as error:
-                _log.debug("cannot join yet: %s", error)
+            except ServiceError as error:
+                self._absence = str(error)
                 await asyncio.sleep(RETRY_SECONDS)
         _log.info("joined the cluster again")
-
-    async def _probe_store(self) -> None:
-        key = f"probe-{self._config.node_id}"
-        await self._services.store.put(key, b"")
-        await self._services.store.delete([key])
+        await self._monitor.report()
 
     def _stop_joining(self) -> None:
         self._is_stopping = True
         if self._joining is not None:
             self._joining.cancel()
 
-    def _drop_partitions(self) -> None:
+    def _drop_partitions(self, reason: str) -> None:
+        self._absence = reason
         if self._lease.incarnation_id is not None:
             self._lease.incarnation_id = None
             self.leadership.follow(self._view.topic_names())
@@ -223,6 +251,7 @@ class ControlPlane:
     # -- events --
 
     def _on_replayed(self, changes: TopicChanges) -> None:
+        check_enforces_acls(self._config, self._view)
         own, incarnation_id = self._view.broker(self._config.node_id), self._lease.incarnation_id
         if incarnation_id is not None and (own is None or own.is_fenced or own.incarnation_id != incarnation_id):
             self.on_fenced()
@@ -242,13 +271,13 @@ class ControlPlane:
         self.leadership.notify()
 
     def on_fenced(self) -> None:
-        self._rejoin("this broker was fenced")
+        self._rejoin("this broker was fenced", is_faulty=False)
 
     def on_storage_failure(self, reason: str) -> None:
-        self._rejoin(reason, delay_seconds=self._config.integer("ottla.cluster.lease.ms") / 2000)
+        self._rejoin(reason, is_faulty=True)
 
     def on_regression(self, reason: str) -> None:
-        self._fail(Regression(reason))
+        self._fail(CommitsLost(reason))
 
     def on_peers_fenced(self, leases: Collection[UUID]) -> None:
         if self._failover is None or self._failover.done():
@@ -273,16 +302,19 @@ class ControlPlane:
 
     def _fail(self, error: BaseException) -> None:
         """Stop serving for good: the metadata in memory can no longer be trusted, and a replay cannot be undone."""
-        if self._failure is not None:
+        if self.failure.done():
             return
-        cause = f"halting the cluster: {error}" if isinstance(error, Regression) else error
-        self._failure = f"{cause}; this broker serves nothing until it is restarted"
-        _log.error("%s", self._failure, exc_info=None if isinstance(error, ClusterError | MetadataRefused) else error)
+        is_expected = isinstance(error, ClusterError | MetadataRefused)
+        reason = str(error) if is_expected else f"internal error: {error!r}"
+        if isinstance(error, CommitsLost):
+            reason = f"halting the cluster: {reason}"
+        _log.error("%s", reason, exc_info=None if is_expected else error)
+        self.failure.set_result(reason)
         self._stop_joining()
         for task in self._tasks:
             task.cancel()
-        self._drop_partitions()
-        self._spawn(self._halt() if isinstance(error, Regression) else self._keeper.release())
+        self._leaving = self._spawn(self._halt() if isinstance(error, CommitsLost) else self._keeper.release())
+        self._drop_partitions(reason)
 
     async def _halt(self) -> None:
         session = self._services.database.session()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import itertools
 import os
 import shutil
+import tempfile
 from functools import partial
 from typing import Final
 
@@ -13,6 +15,8 @@ from ottla.engine import Offload
 from ottla.storage.fs.files import LocalFile, LocalFileSystem, Lock
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, LOCK_FILE, is_system_name
 
+MIN_FREE_BYTES: Final = 4 << 20
+"""Enough for one block of a sealed segment."""
 _MARKER_TEXT: Final = b"This directory is the cache of an Ottla cluster broker, which clears it at every start.\n"
 
 
@@ -61,6 +65,16 @@ class CacheDirectory:
             lock.release()
             raise
         self._lock = lock
+
+    def probe(self) -> None:
+        """Raise `OSError` unless the cache has space and accepts a new file. Blocks."""
+        if not os.path.isdir(self._contents):  # deleted by hand; unmarked, it would be refused at the next startup
+            os.makedirs(self._contents)
+            self.filesystem.write(f"{self.path}/{CLUSTER_CACHE_MARKER}", _MARKER_TEXT)
+        if shutil.disk_usage(self._contents).free < MIN_FREE_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+        with tempfile.TemporaryFile(dir=self._contents) as file:
+            file.write(b"probe")
 
     def new_path(self, label: str) -> str:
         return f"{self._contents}/{label[-200:]}.{next(self._numbers)}"

@@ -5,20 +5,19 @@ An object is deleted only by way of the table `garbage`, after a delay that prot
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
 from typing import Final
 from uuid import UUID
 
+from ottla.cluster.data.orphans import mark_orphans
 from ottla.cluster.data.wal import delete_rows, read_live_runs
 from ottla.cluster.database import Session
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
+from ottla.cluster.store_owner import verify_owner
 
 _PAGE: Final = 1000
 _MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
 """Keeps dates within the range of PostgreSQL."""
-_OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
 
 
 class Collector:
@@ -46,8 +45,8 @@ class Collector:
     async def find_orphans(self) -> None:
         """List the store, and mark objects as garbage that were uploaded but can never be committed."""
         if await self._has_shared_work():
-            async for page in self._services.store.list(self._services.key_prefix):
-                await self._mark_orphans([found.key for found in page])
+            await verify_owner(self._services, self._session)
+            await mark_orphans(self._services, self._session)
 
     async def _has_shared_work(self) -> bool:
         async with self._session.use() as connection:
@@ -123,23 +122,7 @@ class Collector:
             if not rows:
                 return
             keys = [key for (key,) in rows]
+            await verify_owner(self._services, self._session)
             await self._services.store.delete(keys)
             async with self._session.use() as connection:
                 await connection.execute("delete from garbage where object_key = any($1::text[])", keys)
-
-    async def _mark_orphans(self, keys: Sequence[str]) -> None:
-        async with self._session.use() as connection:
-            # In this order: once an object can no longer be committed, the absence of references is final.
-            rows = await connection.fetch("select id, object_floor from lease where not fenced")
-            floors = {lease.hex: floor for lease, floor in rows}
-            matches = filter(None, map(_OBJECT_KEY.fullmatch, keys))
-            await connection.execute(
-                """insert into garbage select key from unnest($1::text[]) as key
-                   where not exists (select from wal where object_key = key)
-                   and not exists (select from segment where object_key = key) on conflict do nothing""",
-                [key[0] for key in matches if not _may_commit(int(key["number"]), floors.get(key["lease"]))],
-            )
-
-
-def _may_commit(number: int, object_floor: int | None) -> bool:
-    return object_floor is not None and number >= object_floor

@@ -17,7 +17,7 @@ from ottla.cluster.data.segments import download_segment
 from ottla.cluster.data.tasks import Backoff, Tasks, for_each, new_ticket
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.errors import CorruptData, ServiceError
+from ottla.cluster.errors import CorruptData, ServiceError, StoreError
 from ottla.config.log_config import LogConfig
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, NotLeaderOrFollower
@@ -125,8 +125,9 @@ class Loader:
                 others[load] = manifest
             else:
                 self._finish(load, self._open(load, manifest))
-        for group in filter(None, (internal, others)):  # coordinators first
-            await self._restore(group)
+        # Coordinators first. An object that the store refuses delays only the partitions that need it.
+        if errors := [error for group in (internal, others) if group for error in await self._restore(group)]:
+            raise errors[0]
 
     async def _read_manifests(self, loads: Sequence[_Load]) -> dict[PartitionKey, Manifest]:
         keys, paged = [load.key for load in loads], {load.key for load in loads if not load.is_internal}
@@ -138,7 +139,7 @@ class Loader:
             await self._writer.confirm_reads(connection)
         return manifests
 
-    async def _restore(self, manifests: dict[_Load, Manifest]) -> None:
+    async def _restore(self, manifests: dict[_Load, Manifest]) -> list[StoreError]:
         store, loads = self._resources.services.store, list(manifests)
         directories = {load.key: load.directory for load in loads}
         failures = await download_tails(store, self._session, manifests.values(), directories)
@@ -147,16 +148,18 @@ class Loader:
             try:
                 for sealed in manifests[load].segments:
                     await download_segment(store, sealed, load.directory)
-            except CorruptData as error:
+            except (CorruptData, StoreError) as error:
                 failures[load.key] = error
 
-        def replay(group: Sequence[_Load]) -> dict[_Load, LedPartition | CorruptData]:
+        def replay(group: Sequence[_Load]) -> dict[_Load, LedPartition | CorruptData | StoreError]:
             return {load: failures.get(load.key) or self._open(load, manifests[load]) for load in group}
 
         await for_each([load for load in loads if load.is_internal], download_sealed, CONCURRENT_DOWNLOADS)
         for start in range(0, len(loads), REPLAY_GROUP):
             for load, result in (await asyncio.to_thread(replay, loads[start : start + REPLAY_GROUP])).items():
-                self._finish(load, result)
+                if not isinstance(result, StoreError):
+                    self._finish(load, result)
+        return [error for error in failures.values() if isinstance(error, StoreError)]
 
     def _open(self, load: _Load, manifest: Manifest) -> LedPartition | CorruptData:
         context = self._resources.context

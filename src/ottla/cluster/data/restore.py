@@ -13,7 +13,7 @@ from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
-from ottla.cluster.errors import CorruptData
+from ottla.cluster.errors import CorruptData, MissingObject, StoreError
 from ottla.cluster.store import ObjectStore
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
@@ -36,14 +36,14 @@ REQUEST_BYTES: Final = 8 << 20
 
 async def download_tails(
     store: ObjectStore, session: Session, manifests: Iterable[Manifest], directories: Mapping[PartitionKey, str]
-) -> dict[PartitionKey, CorruptData]:
+) -> dict[PartitionKey, CorruptData | StoreError]:
     """Write the `.log` files of each manifest's tail into its directory, unsynced.
 
     Returns:
-        The partitions whose tails are incomplete or corrupt. Their manifests may merely be outdated.
+        The partitions whose tails are incomplete, corrupt or unreadable. Their manifests may merely be outdated.
 
     Raises:
-        ServiceError: A request failed.
+        DatabaseError: A query failed.
         OSError: A file cannot be written.
     """
     download = _Download(store, session, directories)
@@ -57,7 +57,7 @@ class _Download:
     """Works by WAL row instead of by partition, because a row holds runs of many partitions."""
 
     def __init__(self, store: ObjectStore, session: Session, directories: Mapping[PartitionKey, str]) -> None:
-        self.failures: dict[PartitionKey, CorruptData] = {}
+        self.failures: dict[PartitionKey, CorruptData | StoreError] = {}
         self._store = store
         self._session = session
         self._directories = directories
@@ -112,10 +112,18 @@ class _Download:
     async def _fetch_range(self, runs: Sequence[StoredRun]) -> None:
         key, start = runs[0].row.object_key, runs[0].position
         assert key is not None
+        if all(stored.run.key in self.failures for stored in runs):
+            return
         try:
             data = await self._store.get_range(key, start, runs[-1].position + runs[-1].run.size_bytes - start)
-        except CorruptData as error:
+        except (MissingObject, StoreError) as error:
             self.failures.update((stored.run.key, error) for stored in runs)
+        except CorruptData as error:  # truncated, so the earlier runs may be intact
+            if len(runs) == 1:
+                self.failures[runs[0].run.key] = error
+            else:
+                await self._fetch_range(runs[: len(runs) // 2])
+                await self._fetch_range(runs[len(runs) // 2 :])
         else:
             await asyncio.to_thread(self._write, ((stored, data[stored.position - start :]) for stored in runs))
 

@@ -33,20 +33,39 @@ class CheckResult(NamedTuple):
     findings: list[Finding]
 
 
+class Inspection(NamedTuple):
+    """`corrupt_segments` has the object keys of the sealed segments among the `problems`."""
+
+    catalog: Catalog
+    object_sizes: dict[str, int]
+    unreferenced_objects: int
+    problems: list[tuple[PartitionKey, str]]
+    corrupt_segments: set[str]
+
+
 async def check_cluster(services: Services, start_progress: StartProgress, *, is_deep: bool) -> CheckResult:
     """Check that all logs are continuous and their objects exist. With `is_deep`, also verify all checksums.
 
     Raises `ClusterError` or `MetadataRefused` if the check cannot be completed.
     """
     session = services.database.session()
+    found = await inspect_cluster(services, session, start_progress, reads_wal=is_deep, reads_segments=is_deep)
+    findings = name_findings(found.catalog, found.problems)
+    return CheckResult(len(found.catalog.manifests), len(found.object_sizes), found.unreferenced_objects, findings)
+
+
+async def inspect_cluster(
+    services: Services, session: Session, start_progress: StartProgress, *, reads_wal: bool, reads_segments: bool
+) -> Inspection:
+    """Find the problems for `check_cluster`. Objects that are not read are verified by their size."""
     catalog = await read_catalog(services, session)  # before the listing: an object exists before its row does
     sizes = {key: size async for page in services.store.list(services.key_prefix) for key, size in page}
-    objects = _ObjectCheck(services, session, sizes, is_deep=is_deep)
+    objects = _ObjectCheck(services, session, sizes, reads_wal=reads_wal, reads_segments=reads_segments)
     for manifest in catalog.manifests.values():
         objects.add(manifest)
     await objects.run(start_progress)
-    findings = name_findings(catalog, [*check_rows(catalog), *objects.problems])
-    return CheckResult(len(catalog.manifests), len(sizes), len(sizes.keys() - objects.referenced_keys()), findings)
+    unreferenced = len(sizes.keys() - objects.referenced_keys())
+    return Inspection(catalog, sizes, unreferenced, [*check_rows(catalog), *objects.problems], objects.corrupt_segments)
 
 
 def name_findings(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> list[Finding]:
@@ -82,12 +101,16 @@ def _check_sealed(manifest: Manifest) -> None:
 
 
 class _ObjectCheck:
-    def __init__(self, services: Services, session: Session, sizes: dict[str, int], *, is_deep: bool) -> None:
+    def __init__(
+        self, services: Services, session: Session, sizes: dict[str, int], *, reads_wal: bool, reads_segments: bool
+    ) -> None:
+        self.corrupt_segments: set[str] = set()
         self.problems: list[tuple[PartitionKey, str]] = []
         self._store = services.store
         self._session = session
         self._sizes = sizes
-        self._is_deep = is_deep
+        self._reads_wal = reads_wal
+        self._reads_segments = reads_segments
         self._segments: dict[SealedSegment, PartitionKey] = {}
         self._rows: defaultdict[WalRow, list[StoredRun]] = defaultdict(list)
 
@@ -108,12 +131,13 @@ class _ObjectCheck:
     async def _check_segment(self, sealed: SealedSegment) -> None:
         try:
             self._check_size(sealed.object_key, sealed.object_bytes)
-            for number in range(block_count(sealed) if self._is_deep else 0):
+            for number in range(block_count(sealed) if self._reads_segments else 0):
                 await download_block(self._store, sealed, number)
         except CorruptData as error:
             if await self._query("select true from segment where object_key = $1", sealed.object_key):
                 text = f"offsets {sealed.base_offset} to {sealed.end_offset - 1}: {error}"
                 self.problems.append((self._segments[sealed], text))
+                self.corrupt_segments.add(sealed.object_key)
         self._advance(sealed.object_bytes)
 
     async def _check_row(self, row: WalRow) -> None:
@@ -121,7 +145,7 @@ class _ObjectCheck:
         try:
             if row.object_key is not None:
                 self._check_size(row.object_key, self._used_bytes(row))
-            if self._is_deep:
+            if self._reads_wal:
                 data = memoryview(await self._payload(row))
                 runs = self._rows[row]
                 damaged = [run for run, _, at in runs if crc32c(data[at : at + run.size_bytes]) != run.checksum]

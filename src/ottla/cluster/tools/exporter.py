@@ -11,19 +11,19 @@ from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
 from ottla.clock import SystemClock
+from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
 from ottla.cluster.data.segments import download_segment, matches_files
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
-from ottla.cluster.errors import ClusterError, CorruptData
+from ottla.cluster.errors import ClusterError, CorruptData, StoreError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
 from ottla.cluster.tools.check import check_rows, name_findings
 from ottla.cluster.tools.export_directory import exporting_to, write_broker_files
-from ottla.cluster.tools.health import find_silent_leases
 from ottla.cluster.tools.migration import Migrated
 from ottla.config.log_config import LogConfig
 from ottla.engine import Offload
@@ -72,7 +72,9 @@ async def _fence_stopped_brokers(session: Session) -> int:
 def _raise_first(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> None:
     if problems:
         partition, problem = name_findings(catalog, problems)[0]
-        raise CorruptData(f"{partition}: {problem}; `ottla cluster check --deep` lists all damage")
+        raise CorruptData(
+            f"{partition}: {problem}; `ottla cluster check --deep` lists all corruption, and `accept-loss` gives it up"
+        )
 
 
 class _Download:
@@ -91,6 +93,9 @@ class _Download:
         manifests = self._catalog.manifests.values()
         await for_each(self._segments, self._download_segment, CONCURRENT_TRANSFERS)
         failures = await download_tails(self._store, session, manifests, self._directories)
+        for error in failures.values():
+            if isinstance(error, StoreError):
+                raise error
         _raise_first(self._catalog, [(key, str(error)) for key, error in failures.items()])
 
         async def finish(manifest: Manifest) -> None:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections import Counter
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage
 from ottla.cluster.control.halt import check_active
+from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
-from ottla.cluster.database import Session
-from ottla.cluster.errors import ClusterError
+from ottla.cluster.control.reports import read_reports
+from ottla.cluster.errors import ClusterError, NotOwner
 from ottla.cluster.services import Services
+from ottla.cluster.store_owner import verify_owner
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 
-_POLL_SECONDS: Final = 0.1
 _TOTALS: Final = """select
     current_setting('synchronous_standby_names') <> '' as has_synchronous_standby,
     (select count(*) from segment) as segments,
@@ -54,26 +53,17 @@ async def read_health(services: Services) -> Health:
     async with session.use(SCAN_SECONDS) as connection:
         metadata = await load_state(connection, services.cluster_id)
         live = {lease for (lease,) in await connection.fetch("select id from lease where not fenced")} - silent
+        reports = await read_reports(connection)
         totals = await connection.fetchrow(_TOTALS)
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
     problems = _find_problems(services.state, brokers, led.total())
+    problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
+    try:
+        await verify_owner(services, session)
+    except NotOwner as error:
+        problems.insert(0, str(error))
     return Health(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
-
-
-async def find_silent_leases(session: Session) -> set[UUID]:
-    """Return the unfenced leases that are not renewed within their timeout. Raises `DatabaseError`."""
-
-    async def read() -> set[tuple[UUID, int, int]]:
-        async with session.use() as connection:
-            rows = await connection.fetch("select id, beat, timeout_ms from lease where not fenced")
-        return {(lease, beat, timeout_ms) for lease, beat, timeout_ms in rows}
-
-    unchanged, started = await read(), time.monotonic()
-    while any(time.monotonic() - started < timeout_ms / 1000 for _, _, timeout_ms in unchanged):
-        await asyncio.sleep(_POLL_SECONDS)
-        unchanged &= await read()
-    return {lease for lease, _, _ in unchanged}
 
 
 def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHealth:

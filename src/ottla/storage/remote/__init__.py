@@ -24,6 +24,7 @@ from ottla.storage.remote.exporting import ExportedMetadata, finish_exported_dir
 from ottla.storage.remote.importing import SourceLog, SourceSegment, open_source_log
 from ottla.storage.remote.reading import RemoteSegment, find_aborted
 from ottla.storage.remote.restore import RolledSegment, StoredLog, TailSegment, cache_context, restore_log
+from ottla.storage.remote.salvage import Salvaging, TailSalvager, salvage_sealed
 from ottla.storage.remote.sealed import SealedSegment, describe_segment, log_path, segment_stem
 from ottla.storage.state_store import LocalStateStore
 
@@ -38,6 +39,7 @@ __all__ = [
     "PartitionLog",
     "RemoteSegment",
     "RolledSegment",
+    "Salvaging",
     "SealedSegment",
     "Segment",
     "SegmentCompaction",
@@ -45,6 +47,7 @@ __all__ = [
     "SourceLog",
     "SourceSegment",
     "StoredLog",
+    "TailSalvager",
     "TailSegment",
     "adopt_cleaned",
     "assess",
@@ -61,6 +64,7 @@ __all__ = [
     "offset_for_timestamp",
     "open_source_log",
     "restore_log",
+    "salvage_sealed",
     "segment_stem",
     "take_checkpoint",
 ]

@@ -1,0 +1,206 @@
+"""Tests what a broker depends on, tells the cluster, and decides when another broker should lead in its place.
+
+A fault that all brokers share is only reported: giving up partitions would stop the requests that still work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from contextlib import AsyncExitStack, closing, suppress
+from typing import Final, Protocol
+
+from ottla.cluster.control.access_settings import access_settings, disagreements
+from ottla.cluster.control.leases import QUERY_SECONDS
+from ottla.cluster.control.reports import Report, publish_report, read_reports, withdraw_report
+from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
+from ottla.cluster.services import Services
+from ottla.cluster.store_owner import Claim, Claimant, verify_owner
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.replication import REPLICATION_FACTORS
+from ottla.health import MAX_LISTED, Health, Problem
+
+MAX_INTERVAL_SECONDS: Final = 2.5
+PROBE_SECONDS: Final = 8.0
+ROUNDS: Final = 4
+"""The intervals per lease timeout, for which a claim is valid, and for which a fault is tolerated."""
+REPORT_ROUNDS: Final = 4
+"""The intervals after which the report of a crashed broker expires."""
+DATA_CONNECTIONS: Final = 3
+"""For commits, loads and maintenance."""
+ABSENCE_FACTOR: Final = 4
+MAX_ABSENCE_ROUNDS: Final = 120
+
+_log = logging.getLogger(__name__)
+
+
+class Member(Protocol):
+    @property
+    def is_member(self) -> bool: ...
+
+    def on_storage_failure(self, reason: str) -> None: ...
+
+
+class Monitor:
+    """Keep `run_probes` and `run_reports` running.
+
+    `session` is the one that renews the lease, so that a broker can report whenever it can hold partitions.
+    `probe_cache` runs on a thread and raises `OSError`.
+    """
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        services: Services,
+        session: Session,
+        *,
+        health: Health,
+        member: Member,
+        probe_cache: Callable[[], None],
+    ) -> None:
+        self._node_id = config.node_id
+        self._access_settings = access_settings(config)
+        self._factors = {name: config.integer(name) for name in REPLICATION_FACTORS}
+        self._services = services
+        self._session = session
+        self._health = health
+        self._member = member
+        self._probe_cache = probe_cache
+        self._interval = min(config.integer("ottla.cluster.lease.ms") / 1000 / ROUNDS, MAX_INTERVAL_SECONDS)
+        self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
+        self._claim: Claim | None = None
+        self._store_failures = 0
+        self._faults: dict[str, str] = {}
+        self._has_successor = False
+        self._has_reported = False
+        self._absence_rounds = 0
+        self._returned_at = -math.inf
+
+    async def claim_store(self) -> None:
+        """Make a new claim, which outdates all copies of the database. Raises `NotOwner` or `ServiceError`."""
+        await verify_owner(self._services, self._session)
+        self._claim = await self._claimant.claim()
+
+    async def read_peers(self) -> dict[int, Report]:
+        """Raises `DatabaseError`."""
+        async with self._session.use(QUERY_SECONDS) as connection:
+            return {node: report for node, report in (await read_reports(connection)).items() if node != self._node_id}
+
+    async def sign_off(self) -> None:
+        """Withdraw the report, and make a last claim that covers all of this broker's commits."""
+        if self._has_reported:
+            with suppress(ClusterError):
+                async with self._session.use(QUERY_SECONDS) as connection:
+                    await withdraw_report(connection, self._node_id)
+                await self.claim_store()
+
+    # -- probes --
+
+    async def run_probes(self) -> None:
+        """Raises `NotOwner`."""
+        while True:
+            await asyncio.sleep(self._interval)
+            with suppress(DatabaseError):  # the lease keeper logs outages
+                self._note("store", await self._store_fault())
+            self._note("cache", await self._cache_fault())
+
+    async def _store_fault(self) -> str | None:
+        """Read the claim. Also write one if no other broker has, or if a request has failed since the last probe."""
+        failures = self._services.store.failure_count
+        try:
+            previous, self._claim = self._claim, await verify_owner(self._services, self._session, PROBE_SECONDS)
+            if self._claim in (None, previous) or failures != self._store_failures or "store" in self._faults:
+                self._claim = await self._claimant.claim(PROBE_SECONDS)
+        except StoreError as error:
+            return str(error)
+        self._store_failures = failures
+        return None
+
+    async def _cache_fault(self) -> str | None:
+        try:
+            await asyncio.to_thread(self._probe_cache)
+        except OSError as error:
+            return f"cannot write to the cache: {error}"
+        return None
+
+    def _note(self, kind: str, fault: str | None) -> None:
+        """Record a probe's result. The second failure in a row is an outage."""
+        if fault is None:
+            self._faults.pop(kind, None)
+            self._health.resolve(kind, "broker")
+            return
+        if kind in self._faults:
+            self._health.report(Problem(kind, "broker", fault, is_outage=True), _log)
+        self._faults[kind] = fault
+
+    # -- reports --
+
+    async def run_reports(self) -> None:
+        rounds = 0
+        while True:
+            await asyncio.sleep(self._interval)
+            await self.report()
+            rounds = rounds + 1 if self._faults and self._has_successor and self._member.is_member else 0
+            if rounds >= ROUNDS:
+                self._member.on_storage_failure(next(iter(self._faults.values())))
+
+    async def report(self) -> None:
+        """Publish this broker's state and read that of its peers, if the database is available."""
+        failures = self._services.database.failures()
+        self._note("database", next((one.message for one in failures if not one.could_connect), None))
+        self._warn("query", [f"a query keeps failing: {one.message}" for one in failures if one.could_connect])
+        warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
+        can_lead = self._member.is_member and not self._faults
+        report = Report(can_lead, self._health.outages() + warnings[:MAX_LISTED], self._access_settings, self._factors)
+        self._has_reported = True
+        try:
+            async with self._session.use(QUERY_SECONDS) as connection:
+                await publish_report(connection, self._node_id, report, self._interval * REPORT_ROUNDS)
+            peers = await self.read_peers()
+        except DatabaseError:
+            self._has_successor = False
+        else:
+            self._has_successor = any(peer.can_lead for peer in peers.values())
+            self._warn("access", list(disagreements(self._access_settings, peers)))
+
+    def _warn(self, kind: str, messages: list[str]) -> None:
+        if messages:
+            self._health.report(Problem(kind, "broker", "; ".join(messages)), _log)
+        else:
+            self._health.resolve(kind, "broker")
+
+    # -- returning after a fault --
+
+    async def wait_until_fit(self) -> None:
+        """Return when a broker that gave up its partitions should take some again.
+
+        A fault that shows only under load, such as too small a disk, passes the probes. So each repetition lengthens
+        the absence, unless a probe has seen the fault end or no other broker can lead.
+        """
+        is_repeated = time.monotonic() - self._returned_at < MAX_ABSENCE_ROUNDS * self._interval
+        shortest = ROUNDS // 2
+        self._absence_rounds = (
+            min(self._absence_rounds * ABSENCE_FACTOR, MAX_ABSENCE_ROUNDS) if is_repeated else shortest
+        )
+        await asyncio.sleep(shortest * self._interval)
+        for _ in range(shortest, self._absence_rounds):
+            if self._faults or not self._has_successor:
+                break
+            await asyncio.sleep(self._interval)
+        while self._faults or not await self._can_connect():
+            await asyncio.sleep(self._interval)
+        self._returned_at = time.monotonic()
+
+    async def _can_connect(self) -> bool:
+        try:
+            async with AsyncExitStack() as stack:
+                for _ in range(DATA_CONNECTIONS):
+                    session = stack.enter_context(closing(self._services.database.session()))
+                    await stack.enter_async_context(session.use())
+        except DatabaseError:
+            return False
+        return True

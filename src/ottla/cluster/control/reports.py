@@ -1,0 +1,36 @@
+"""What each broker process says about itself in the database, also while it holds no lease."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+from typing import NamedTuple
+
+from ottla.cluster.database import Connection
+
+
+class Report(NamedTuple):
+    """A broker that `can_lead` is a member whose store, cache and database connections all work."""
+
+    can_lead: bool
+    problems: list[str]
+    access_settings: dict[str, str]
+    replication_factors: dict[str, int]
+
+
+async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> None:
+    await connection.execute(
+        """insert into report values ($1, $2, now() + $3::interval)
+           on conflict (node_id) do update set content = excluded.content, expires_at = excluded.expires_at""",
+        *(node_id, json.dumps(report._asdict()), timedelta(seconds=valid_seconds)),
+    )
+
+
+async def withdraw_report(connection: Connection, node_id: int) -> None:
+    await connection.execute("delete from report where node_id = $1", node_id)
+
+
+async def read_reports(connection: Connection) -> dict[int, Report]:
+    """Return the reports of the running brokers by node id, without any fields that a later release has added."""
+    rows = await connection.fetch("select node_id, content from report where expires_at > now() order by node_id")
+    return {node_id: Report._make(map(json.loads(content).get, Report._fields)) for node_id, content in rows}

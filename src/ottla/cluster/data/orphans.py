@@ -1,0 +1,57 @@
+"""Orphans: objects that no row references and that can no longer be committed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Final
+
+from ottla.cluster.database import Connection, Session
+from ottla.cluster.services import Services
+
+HOLD: Final = timedelta(days=7)
+"""How much longer than other garbage an object is kept if it may be the only copy of acknowledged records."""
+
+_OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
+_UNKNOWN: Final = """from unnest($1::text[]) as key
+    where not exists (select from wal where object_key = key)
+    and not exists (select from segment where object_key = key)
+    and not exists (select from garbage where object_key = key)"""
+
+
+async def mark_orphans(services: Services, session: Session, hold: timedelta = timedelta()) -> int:
+    """List the store, mark new orphans as garbage from `hold` from now, and count them. Raises `ServiceError`."""
+    count = 0
+    async for page in services.store.list(services.key_prefix):
+        async with session.use() as connection:
+            # In this order: once an object can no longer be committed, the absence of references is final.
+            final, _ = await _split_by_floor(connection, [found.key for found in page])
+            mark = f"insert into garbage select key, now() + $2::interval {_UNKNOWN} on conflict do nothing returning 1"
+            count += len(await connection.fetch(mark, final, hold))
+    return count
+
+
+async def has_uncommitted_objects(services: Services, session: Session) -> bool:
+    """Return whether an unfenced lease has uploaded more than the database knows of. Raises `ServiceError`."""
+    async for page in services.store.list(services.key_prefix):
+        async with session.use() as connection:
+            _, committable = await _split_by_floor(connection, [found.key for found in page])
+            if await connection.fetchval(f"select true {_UNKNOWN}", committable):
+                return True
+    return False
+
+
+async def _split_by_floor(connection: Connection, keys: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the keys that can no longer be committed, and those that can."""
+    rows = await connection.fetch("select id, object_floor from lease where not fenced")
+    floors = {lease.hex: floor for lease, floor in rows}
+    final: list[str] = []
+    committable: list[str] = []
+    for key in filter(None, map(_OBJECT_KEY.fullmatch, keys)):
+        (committable if _may_commit(int(key["number"]), floors.get(key["lease"])) else final).append(key[0])
+    return final, committable
+
+
+def _may_commit(number: int, object_floor: int | None) -> bool:
+    return object_floor is not None and number >= object_floor

@@ -1,0 +1,115 @@
+"""Tells the database that owns a store from a copy of it, which would delete the objects that it does not know.
+
+A *claim* is a writer's random id and a number that it counts up. The writer commits each claim to the database and then
+puts it into the store. So the owner always knows the store's claim, and a backup does not once another has been made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable
+from typing import Final, NamedTuple, TypeVar
+from uuid import uuid4
+
+from ottla.cluster.database import Session
+from ottla.cluster.errors import MissingObject, NotOwner, StoreError
+from ottla.cluster.services import Services
+
+T = TypeVar("T")
+
+CLAIM_KEY: Final = "ottla-owner.json"
+CLAIM_VERSION: Final = 1
+QUERY_SECONDS: Final = 3.0
+"""A broker makes these queries on the connection that renews its lease."""
+
+
+class Origin(NamedTuple):
+    """`tables` changes when a dump is restored; `server` with a restart, a failover or a physical copy."""
+
+    tables: str
+    server: str
+
+
+class Claim(NamedTuple):
+    """While brokers run, another claim follows within `valid_ms`."""
+
+    writer: str
+    number: int
+    valid_ms: int
+    origin: Origin
+
+
+class Claimant:
+    """Makes the claims of one process."""
+
+    def __init__(self, services: Services, session: Session, valid_ms: int) -> None:
+        self._store = services.store
+        self._session = session
+        self._valid_ms = valid_ms
+        self._writer = uuid4().hex
+        self._number = 0
+
+    async def claim(self, store_seconds: float | None = None) -> Claim:
+        """Make the database the store's owner, whether or not it was. Raises `ServiceError`."""
+        self._number += 1
+        claim = Claim(self._writer, self._number, self._valid_ms, await read_origin(self._session))
+        async with self._session.use(QUERY_SECONDS) as connection:
+            await connection.execute(
+                """insert into claim as old values ($1, $2)
+                   on conflict (writer) do update set number = greatest(old.number, excluded.number)""",
+                *(claim.writer, claim.number),
+            )
+        data = json.dumps({"version": CLAIM_VERSION, **claim._asdict()}).encode()
+        await _within(self._store.replace(CLAIM_KEY, data), self._store.name, store_seconds)
+        return claim
+
+
+async def verify_owner(services: Services, session: Session, store_seconds: float | None = None) -> Claim | None:
+    """Return the store's claim, if it has one. Raises `NotOwner` if the database lacks it, or `ServiceError`."""
+    claim = await read_claim(services, store_seconds)
+    if claim is not None and not await is_known(session, claim):
+        raise not_owner(services)
+    return claim
+
+
+def not_owner(services: Services) -> NotOwner:
+    return NotOwner(
+        f"{services.database.name} is an outdated copy of the database that owns {services.store.name}; use the "
+        "current database or, if that is lost, run `ottla cluster accept-loss` (see docs/cluster-backup.md)"
+    )
+
+
+async def read_claim(services: Services, store_seconds: float | None = None) -> Claim | None:
+    """Raises `StoreError`. A claim that a power cut left incomplete counts as missing."""
+    try:
+        fields = json.loads(await _within(services.store.get(CLAIM_KEY), services.store.name, store_seconds))
+        return Claim(str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"]))
+    except (MissingObject, ValueError, KeyError, TypeError):
+        return None
+
+
+async def is_known(session: Session, claim: Claim) -> bool:
+    async with session.use(QUERY_SECONDS) as connection:
+        number = await connection.fetchval("select number from claim where writer = $1", claim.writer)
+    return number is not None and number >= claim.number
+
+
+async def read_origin(session: Session) -> Origin:
+    async with session.use(QUERY_SECONDS) as connection:
+        ((tables, server, has_system_id),) = await connection.fetch(
+            """select oid || '/' || 'cluster'::regclass::oid, extract(epoch from pg_postmaster_start_time())::text,
+                      has_function_privilege('pg_control_system()', 'execute')
+               from pg_database where datname = current_database()"""
+        )
+        if has_system_id:
+            tables += await connection.fetchval("select '/' || system_identifier from pg_control_system()")
+    return Origin(tables, server)
+
+
+async def _within(request: Awaitable[T], store_name: str, seconds: float | None) -> T:
+    try:
+        async with asyncio.timeout(seconds):
+            return await request
+    except TimeoutError:
+        raise StoreError(f"{store_name} did not respond within {seconds:g} s") from None

@@ -1,0 +1,76 @@
+"""Resumes a cluster with what its database and store still have, after a restore, a halt or the loss of objects.
+
+The cluster is halted while it is changed, so an interrupted attempt starts no broker and can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from ottla.cluster.control.halt import check_active, halt, resume
+from ottla.cluster.data.orphans import HOLD, mark_orphans
+from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError
+from ottla.cluster.schema import HALTED
+from ottla.cluster.services import Services
+from ottla.cluster.store_owner import Claim, Claimant, is_known, read_claim, read_origin
+from ottla.cluster.tools.catalog import StartProgress
+from ottla.cluster.tools.check import inspect_cluster
+from ottla.cluster.tools.salvage import Loss, salvage_cluster
+
+MIN_WATCH_SECONDS: Final = 3.0
+_POLL_SECONDS: Final = 0.25
+
+
+class Recovered(NamedTuple):
+    """`held_objects` counts objects that the database does not know, which are kept for `orphans.HOLD`."""
+
+    losses: list[Loss]
+    held_objects: int
+
+
+async def accept_loss(
+    services: Services, start_progress: StartProgress, on_loss: Callable[[Loss], None], *, is_deep: bool
+) -> Recovered:
+    """Make the database the store's owner, give up the records that are missing or corrupt, and let brokers join.
+
+    `on_loss` is called as soon as a loss is final. Sealed segments are verified by size, or with `is_deep` by checksum.
+
+    Raises:
+        ClusterError: Brokers of another database use the store, an import is in progress, or a service failed.
+        MetadataRefused: A newer release wrote the metadata.
+    """
+    if services.state != HALTED:
+        check_active(services.state)
+    session = services.database.session()
+    inspect = partial(inspect_cluster, services, session, start_progress, reads_wal=True, reads_segments=is_deep)
+    claim = await read_claim(services)
+    is_owner = claim is not None and claim.origin == await read_origin(session) and await is_known(session, claim)
+    if claim is not None and not is_owner:
+        await _rule_out_other_brokers(services, session, claim)
+    losses, held_objects = [], 0
+    if not is_owner or services.state == HALTED or (await inspect()).problems:  # a healthy cluster keeps its brokers
+        await halt(session)
+        held_objects = await mark_orphans(services, session, HOLD)
+        await Claimant(services, session, valid_ms=0).claim()
+        async for loss in salvage_cluster(services, session, await inspect()):
+            losses.append(loss)
+            on_loss(loss)
+    await resume(services, session)
+    return Recovered(losses, held_objects)
+
+
+async def _rule_out_other_brokers(services: Services, session: Session, first: Claim) -> None:
+    deadline = time.monotonic() + max(first.valid_ms / 1000, MIN_WATCH_SECONDS)
+    while time.monotonic() < deadline:
+        await asyncio.sleep(_POLL_SECONDS)
+        claim = await read_claim(services)
+        if claim is not None and claim != first and not await is_known(session, claim):
+            raise ClusterError(
+                f"brokers are using {services.store.name} with another database than {services.database.name}; stop "
+                "them first or, for a drill, use a copy of the store (see docs/cluster-backup.md)"
+            )

@@ -1,0 +1,159 @@
+"""A broker serves its partitions, or gives them up and says so."""
+
+import asyncio
+import errno
+
+import pytest
+
+from ottla.cli.commands.ready import why_not_ready
+from ottla.cluster.errors import ClusterError, StoreError
+from ottla.cluster.store import ObjectStore
+from ottla.cluster.tools.health import read_health
+from ottla.cluster.tools.removal import remove_broker
+from ottla.model import TopicPartition
+from tests.cluster.control.harness import LARGE, clustered
+from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
+from tests.support.polling import until
+from tests.support.process import started
+
+STORE = "ottla.cluster.store"
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr("ottla.cluster.control.leases.RENEW_EVERY", 0.002)
+    monkeypatch.setattr("ottla.cluster.control.leases.WATCH_EVERY", 0.002)
+
+
+async def until_reported(nodes, text):
+    async def is_reported():
+        return text in "".join((await nodes.tool(read_health)).problems)
+
+    await until(is_reported, text)
+
+
+async def gives_up_and_returns(nodes, faulty, healthy, reason, repair):
+    await until(lambda: len(healthy.led("t")) == 2)
+    await until_reported(nodes, reason)
+    assert reason in "".join(faulty.server.readiness_problems())
+    for partition in range(2):
+        await healthy.room.append("t", LARGE, partition=partition)
+    assert not faulty.control.is_member
+    repair()
+    await until(lambda: faulty.led("t") and not faulty.server.readiness_problems())
+
+
+@clustered
+async def test_a_broker_with_expired_credentials_yields_only_to_a_healthy_peer(nodes, seaweedfs):
+    proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
+    faulty = await nodes.start(1, {STORE: proxy.route(nodes.services[STORE])})
+    await faulty.room.create("t", partitions=2)
+    proxy.cut(EXPIRED_TOKEN)
+    await until_reported(nodes, "credentials have expired")
+    assert await faulty.room.append("t", b"needs only the database") == 0
+    await gives_up_and_returns(nodes, faulty, await nodes.start(2), "credentials have expired", proxy.restore)
+
+
+@clustered
+async def test_a_broker_that_can_renew_its_lease_but_not_connect_yields(nodes):
+    faulty, healthy = await nodes.start_all(2)
+    faulty.proxy.is_down = True
+    await healthy.room.create("t", partitions=2)
+    await gives_up_and_returns(nodes, faulty, healthy, "cannot connect", faulty.proxy.restore)
+
+
+@clustered
+async def test_a_broker_with_a_full_cache_disk_stays_out(nodes):
+    def full():
+        raise OSError(errno.ENOSPC, "No space left")
+
+    faulty, healthy = await nodes.start_all(2)
+    await healthy.room.create("t", partitions=2)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(faulty.control._monitor, "_probe_cache", full)
+        await gives_up_and_returns(nodes, faulty, healthy, "No space left", patch.undo)
+
+
+@clustered
+async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nodes, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_ABSENCE_ROUNDS", 10**6)
+    monkeypatch.setattr("ottla.cluster.control.monitor.ABSENCE_FACTOR", 10**5)
+    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+    faulty, healthy = await nodes.start_all(2)
+    for _ in range(2):
+        await until(lambda: faulty.control.is_member)
+        faulty.control.on_storage_failure("the disk is too small")
+    await asyncio.sleep(1)  # five times the first absence
+    assert not faulty.control.is_member
+    await nodes.stop(healthy)
+    await until(lambda: faulty.control.is_member)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+@clustered
+async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, monkeypatch, is_refused):
+    monkeypatch.setattr("ottla.cluster.control.leadership.SLOW_SECONDS", 0)
+    monkeypatch.setattr("ottla.cluster.control.leadership.RELOAD_SECONDS", 0.2)
+    node, store, get_range = await nodes.start(1), ObjectStore(nodes.services[STORE]), ObjectStore.get_range
+    for topic in ("corrupt", "intact"):
+        await node.room.create(topic)
+        await node.room.append(topic, LARGE)
+    await nodes.stop(node)
+    key = await nodes.sql("select object_key from ottla.wal order by seq limit 1")
+    content = await store.get(key)
+    await store.replace(key, b"")
+
+    async def refuse(self, wanted, *arguments):
+        if is_refused and wanted == key:
+            raise StoreError("access denied")
+        return await get_range(self, wanted, *arguments)
+
+    monkeypatch.setattr(ObjectStore, "get_range", refuse)
+    node = await nodes.start(1)
+    await until(lambda: node.led("intact"))
+    await until_reported(nodes, "corrupt-0 has been loading" if is_refused else "empty or truncated")
+    assert node.broker.health.offline_partitions() == {TopicPartition("corrupt", 0)}
+
+    await store.replace(key, content)
+    monkeypatch.setattr(ObjectStore, "get_range", get_range)
+    await until(lambda: node.led("corrupt") and not node.server.readiness_problems())
+
+
+def test_a_fatal_error_ends_the_process(tmp_path, postgres, database_url, cluster_settings):
+    with started(tmp_path, *map("=".join, cluster_settings.items())) as broker:
+        postgres.sql("update ottla.cluster set metadata_end = 0", database_url)
+        assert broker.process.wait(60) == 1
+        assert "ottla: halting the cluster" in broker.printed
+    assert postgres.sql("select state from ottla.cluster", database_url) == "halted"
+
+
+@clustered
+async def test_a_stopped_broker_counts_as_a_replica_until_it_is_removed(nodes, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+    first, second, third = await nodes.start_all(3, {"default.replication.factor": "2"})
+    await (await nodes.admin(first)).create_topic("t", partitions=3, replication_factor=3)
+    with pytest.raises(ClusterError, match="is running"):
+        await nodes.tool(remove_broker, 3)
+    await nodes.stop(second)
+    await nodes.stop(third)
+    await until(lambda: len(first.led("t")) == 3)
+    assert first.server.readiness_problems() == []
+    assert await why_not_ready(first.server.address, 60) is None
+
+    assert await nodes.tool(remove_broker, 3) == [1, 2]
+    await until(lambda: all(one.replicas == (1, 2) for one in first.broker.image.topic("t").partitions))
+    for node_id, reason in [(3, "not registered"), (2, "default.replication.factor is 2")]:
+        with pytest.raises(ClusterError, match=reason):
+            await nodes.tool(remove_broker, node_id)
+
+
+@clustered
+async def test_the_last_broker_can_be_removed_after_a_crash(nodes):
+    node = await nodes.start(1)
+    await node.room.create("t")
+    await node.room.append("t", b"kept")
+    await nodes.crash(node)
+    await nodes.sql("update ottla.lease set timeout_ms = 1")
+    assert await nodes.tool(remove_broker, 1) == []
+    assert await (await nodes.start(2)).room.append("t", b"next") == 1

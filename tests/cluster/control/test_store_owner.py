@@ -1,0 +1,153 @@
+"""A copy of the database may use the store only in place of a stopped original."""
+
+import asyncio
+
+import pytest
+
+from ottla.cluster.control import plane
+from ottla.cluster.data import collector
+from ottla.cluster.errors import ClusterError, NotOwner
+from ottla.cluster.store_owner import CLAIM_KEY, Claimant
+from ottla.cluster.tools.health import read_health
+from ottla.server import StartError
+from tests.cluster.control.harness import LARGE, clustered
+from tests.cluster.safeguards import control
+from tests.cluster.services import Postgres
+from tests.support.polling import until
+
+DATABASE = "ottla.cluster.database"
+
+
+async def back_up(nodes):
+    return await asyncio.to_thread(nodes.postgres.copy_database, nodes.services[DATABASE])
+
+
+async def start_production(nodes, patch, *, claims_every):
+    patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", claims_every)
+    node = await nodes.start(1, {"ottla.cluster.lease.ms": "300000"})
+    await node.room.create("t")
+    await node.room.append("t", LARGE)
+    return node
+
+
+async def collect(node):
+    jobs = node.control.leadership.log.leadership.maintenance
+    await jobs.collector.find_orphans()
+    await jobs.collector.collect()
+
+
+async def nothing(*_):
+    pass
+
+
+@clustered
+async def test_a_drill_is_refused_while_production_runs(nodes, monkeypatch):
+    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+    nodes.services[DATABASE] = await back_up(nodes)
+    await nodes.sql("update ottla.lease set timeout_ms = 1")
+
+    with pytest.raises(ClusterError, match="brokers are using"):
+        await nodes.accept_loss()
+    with pytest.raises(StartError, match="outdated copy"):
+        await nodes.start(2)
+
+    assert "outdated copy" in (await nodes.tool(read_health)).problems[0]
+    assert await production.room.append("t", LARGE) == 1
+
+
+def trust_the_claim(patch):
+    patch.setattr(plane, "rule_out_copy", nothing)
+
+
+@clustered
+async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(nodes, monkeypatch):
+    production = await start_production(nodes, monkeypatch, claims_every=600)
+    copy = await asyncio.to_thread(nodes.cleanup.enter_context, Postgres(primary=nodes.postgres))
+    await asyncio.to_thread(copy.promote)
+    url = nodes.services[DATABASE].replace(f":{nodes.postgres.port}/", f":{copy.port}/")
+
+    async def claim_meanwhile(session):
+        await production.control._monitor.claim_store()
+        return set()
+
+    monkeypatch.setattr("ottla.cluster.control.startup.find_silent_leases", claim_meanwhile)
+    with pytest.raises(StartError, match="outdated copy"):
+        await nodes.start(2, {DATABASE: url})
+
+
+@control(trust_the_claim, pytest.fail.Exception, "DID NOT RAISE")
+@clustered
+async def test_a_dump_from_just_before_a_crash_is_refused(nodes, monkeypatch):
+    production = await start_production(nodes, monkeypatch, claims_every=600)
+    nodes.services[DATABASE] = await back_up(nodes)
+    await nodes.sql("update ottla.lease set timeout_ms = 1")
+    await production.room.append("t", LARGE)
+    await nodes.crash(production)
+    for _ in range(2):
+        with pytest.raises(StartError, match="outdated copy"):
+            await nodes.start(2)
+
+
+@clustered
+async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first(nodes, monkeypatch):
+    await nodes.stop(await start_production(nodes, monkeypatch, claims_every=600))
+    moved = await nodes.start(1, {DATABASE: await back_up(nodes)})
+    assert await moved.room.append("t", b"v") == 1
+    with pytest.raises(StartError, match="outdated copy"):
+        await nodes.start(2)
+
+
+@clustered
+async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nodes, monkeypatch):
+    monkeypatch.setattr("ottla.cluster.tools.recovery.MIN_WATCH_SECONDS", 0)
+    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+    original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
+    await production.room.append("t", LARGE)
+    await nodes.stop(production)
+
+    assert (await nodes.accept_loss()).held_objects >= 1
+    drill = await nodes.start(1, {"ottla.cluster.delete.delay.ms": "0"})
+    await collect(drill)
+    await nodes.stop(drill)
+
+    nodes.services[DATABASE] = original
+    assert (await nodes.accept_loss()).losses == []
+    production = await nodes.start(1)
+    await until(lambda: production.led("t"))
+    assert await production.room.read_all("t") == [(0, LARGE), (1, LARGE)]
+
+
+def delete_without_proof(patch):
+    patch.setattr(collector, "verify_owner", nothing)
+
+
+async def claim(services):
+    await Claimant(services, services.database.session(), 0).claim()
+
+
+@control(delete_without_proof, pytest.fail.Exception, "DID NOT RAISE")
+@clustered
+async def test_a_replaced_database_deletes_nothing(nodes, monkeypatch):
+    old = await start_production(nodes, monkeypatch, claims_every=600)
+    await nodes.sql("insert into ottla.garbage values ('key', '2000-01-01')")
+    nodes.services[DATABASE] = await back_up(nodes)
+    await nodes.tool(claim)
+    with pytest.raises(NotOwner):
+        await old.control.leadership.log.leadership.maintenance.collector.collect()
+
+
+@clustered
+async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes, monkeypatch):
+    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+    store = node.control._services.store
+    await store.replace(CLAIM_KEY, b"")
+    await until(lambda: store.get(CLAIM_KEY))
+    assert not node.control.failure.done()
+
+    async def take_over():  # repeated, because a claim of the broker may be in flight
+        await nodes.tool(claim)
+        return node.control.failure.done()
+
+    nodes.services[DATABASE] = await back_up(nodes)
+    await until(take_over)
+    assert "halting the cluster" in node.control.failure.result()

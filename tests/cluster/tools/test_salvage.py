@@ -1,0 +1,119 @@
+"""`accept-loss` keeps every intact record at its offset and lists the rest."""
+
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, TopicPartition
+
+from tests.cluster.brokers import Cluster
+from tests.cluster.tools.harness import contents, serve
+from tests.support.transactions import KIP_98, WireProducer, committed, find_coordinators, retrying
+
+LARGE = 300_000
+"""Too large for the database. Three such records fill a segment of 1 MiB."""
+SMALL_COORDINATORS = {"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"}
+
+
+@pytest.fixture
+def store_url(tmp_path):
+    (tmp_path / "store").mkdir()
+    return (tmp_path / "store").as_uri()
+
+
+@pytest.fixture
+def objects(tmp_path, sql):
+    def find(table):
+        order = {"wal": "seq", "segment": "base_offset"}[table]
+        keys = sql(f"select object_key from {table} where object_key is not null order by {order}").split()
+        return [path for key in keys if (path := tmp_path / "store" / key).stat().st_size > LARGE]
+
+    return find
+
+
+def numbered(numbers):
+    return [b"%*d" % (LARGE, number) for number in numbers]
+
+
+def ranges(result):
+    return [(one["first_offset"], one["last_offset"]) for one in result["losses"]]
+
+
+def flip(path, position):
+    data = bytearray(path.read_bytes())
+    data[position] ^= 1
+    path.write_bytes(data)
+
+
+def test_intact_records_survive_on_both_sides_of_every_kind_of_damage(tmp_path, tool, objects, cluster_settings):
+    async def write_sealed(room):
+        await room.create("t", configs={"segment.bytes": str(1 << 20)})
+        for value in numbered(range(15)):
+            await room.append("t", value)
+
+    async def write_tail(room):
+        for value in numbered(range(15, 18)):
+            await room.append("t", value)
+
+    serve(tmp_path / "source", write_sealed)
+    tool("import", tmp_path / "source")
+    serve(tmp_path / "cache", write_tail, cluster_settings)
+    segments, wal = objects("segment"), objects("wal")
+    for path in (segments[0], segments[2], wal[2]):
+        path.unlink()
+    flip(segments[1], LARGE + 1000)
+    segments[3].write_bytes(segments[3].read_bytes()[: LARGE + 1000])
+    flip(wal[0], 1000)
+
+    assert ranges(tool("accept-loss", "--yes", "--deep")) == [(0, 2), (4, 4), (6, 8), (10, 11), (15, 15), (17, 17)]
+
+    kept = [3, 5, 9, 12, 13, 14, 16]
+    assert not tool("check", "--deep")["findings"]
+    assert tool("accept-loss", "--yes", "--deep")["losses"] == []
+    tool("export", tmp_path / "out")
+    ((start, end, _, records, _),) = serve(tmp_path / "out", contents).values()
+    assert (start, end, [int(value) for *_, value in records]) == (3, 18, kept)
+    with Cluster(tmp_path, cluster_settings, node_ids=(1,)) as cluster:
+        settings = {"group.id": "g", "enable.auto.commit": False, "enable.partition.eof": True, "check.crcs": True}
+        with closing(Consumer({"bootstrap.servers": cluster.address, **settings})) as consumer:
+            consumer.assign([TopicPartition("t", 0, 3)])
+            assert [one.offset() for one in consumer.consume(len(kept) + 1, 60)] == [*kept, 18]
+
+
+async def read_committed(room):
+    await room.append("t", b"99")
+    return [int(value) for value in await committed(room)]
+
+
+async def abort_then_commit(room):
+    """Offsets 0 to 3 are aborted by a marker in the second segment, and 7 is committed."""
+    await room.create("t", configs={"segment.bytes": str(1 << 20)})
+    await find_coordinators(room)
+    producer = await retrying(WireProducer(room, KIP_98).init)
+    for numbers, is_commit in ((range(4), False), (range(5, 8), True)):
+        for value in numbered(numbers):
+            await retrying(producer.write, value)
+        await retrying(producer.end, is_commit)
+    await retrying(producer.add, 0)  # waits for the marker
+
+
+def test_a_lost_segment_keeps_its_abort_markers(tmp_path, tool, objects, cluster_settings):
+    serve(tmp_path / "source", abort_then_commit, SMALL_COORDINATORS)
+    tool("import", tmp_path / "source")
+    objects("segment")[1].unlink()
+    assert ranges(tool("accept-loss", "--yes")) == [(3, 6)]
+    assert serve(tmp_path / "cache", read_committed, cluster_settings) == [7, 99]
+
+
+def test_transactions_that_are_open_at_a_gap_are_aborted(tmp_path, tool, objects, cluster_settings):
+    async def write(room):
+        await room.create("t")
+        await find_coordinators(room)
+        for name in "ab":  # more than the gap has offsets
+            await retrying((await retrying(WireProducer(room, KIP_98, name).init)).write, b"0")
+        await room.append("t", *numbered([2]))
+        await room.append("t", b"3")
+
+    serve(tmp_path / "cache", write, cluster_settings | SMALL_COORDINATORS)
+    objects("wal")[0].unlink()
+    assert ranges(tool("accept-loss", "--yes")) == [(2, 2), (0, 1), (1, 3)]
+    assert serve(tmp_path / "cache", read_committed, cluster_settings) == [3, 99]
