@@ -6,85 +6,52 @@ At the end all brokers and caches are destroyed, and brokers with other ids must
 """
 
 import asyncio
-import multiprocessing
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from random import Random
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
 
+from ottla.cli.commands.ready import why_not_ready
+from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster
 from ottla.client import sync
+from ottla.cluster.store import ObjectStore
+from ottla.cluster.tools.health import read_health
 from tests.broker.transactions.harness import PARTITIONS
 from tests.broker.transactions.history import COMMITTED, History
 from tests.cluster.brokers import LEASE_SECONDS, Cluster
+from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, WAIT_SECONDS, Numbers, spawn
 from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
-from tests.support.polling import wait_until
-from tests.support.process import command, refused
-from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster
-from ottla.cluster.tools.health import read_health
-from ottla.cluster.store import ObjectStore
-from ottla.cli.commands.ready import why_not_ready
 from tests.cluster.routing import RoutedConnection
 from tests.cluster.services import Postgres
+from tests.support.polling import wait_until
+from tests.support.process import command, refused
 
-TOPIC = "numbers"
-NUMBERED_PARTITIONS = 6
-BURST = 1000
-"""Records per partition, three times a second: enough to need the store as well as the database."""
-WAIT_SECONDS = 90
-PROCESSES = multiprocessing.get_context("spawn")
-CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 500}
-SETTINGS = ("offsets.topic.num.partitions=6", "transaction.state.log.num.partitions=6")
-
-
-class Numbers:
-    """Writes 0, 1, 2 and so on to every partition, so that each record's value must equal its offset."""
-
-    def __init__(self):
-        self._sent = PROCESSES.RawValue("q")
-        self.should_stop, self.is_complete = PROCESSES.Event(), PROCESSES.Event()
-
-    @property
-    def sent(self):
-        return self._sent.value
-
-    def write(self, addresses):
-        failures = []
-        reports = {"delivery.report.only.error": True, "on_delivery": lambda error, _: failures.append(error)}
-        producer = Producer({**CLIENT, **reports, "bootstrap.servers": addresses, "enable.idempotence": True})
-        try:
-            while not self.should_stop.wait(0.3):
-                if len(producer) < 10 * BURST * NUMBERED_PARTITIONS:
-                    for partition in range(NUMBERED_PARTITIONS):
-                        for number in range(self.sent, self.sent + BURST):
-                            producer.produce(TOPIC, b"%200d" % number, partition=partition)
-                    self._sent.value += BURST
-                producer.poll(0)
-            assert (producer.flush(WAIT_SECONDS), failures[:3]) == (0, [])
-        finally:
-            self.is_complete.set()
-
-    def verify(self, addresses):
-        settings = {"group.id": "reader", "enable.auto.commit": False, "auto.offset.reset": "error", "check.crcs": True}
-        partitions = [TopicPartition(TOPIC, number, 0) for number in range(NUMBERED_PARTITIONS)]
-        positions, progressed_at = [0] * NUMBERED_PARTITIONS, time.monotonic()
-        with closing(Consumer({**CLIENT, **settings, "bootstrap.servers": addresses})) as consumer:
-            consumer.assign(partitions)
-            while not self.is_complete.is_set() or min(positions) < self.sent:
-                assert time.monotonic() - progressed_at < WAIT_SECONDS, f"stuck at {positions} of {self.sent}"
-                for record in consumer.consume(10_000, 0.1):
-                    assert not record.error()
-                    assert int(record.value()) == record.offset() == positions[record.partition()]
-                    positions[record.partition()] += 1
-                    progressed_at = time.monotonic()
-            assert {consumer.get_watermark_offsets(one, WAIT_SECONDS) for one in partitions} == {(0, self.sent)}
+SETTINGS = (
+    "offsets.topic.num.partitions=6",
+    "transaction.state.log.num.partitions=6",
+    "ottla.cluster.inline.bytes.per.second=3000000",
+)
 
 
 class Chaos:
     """The system under test, with the interface that `History` expects of a broker."""
 
-    FAULTS = ("kill", "pause", "terminate", "restart_database", "promote_standby", "break_store", "silence_database_host", "silence_connections", "refuse_connections", "expire_credentials", "break_cache", "empty_object", "restore_drill")
+    FAULTS = (
+        "kill",
+        "pause",
+        "terminate",
+        "restart_database",
+        "promote_standby",
+        "break_store",
+        "silence_database_host",
+        "silence_connections",
+        "refuse_connections",
+        "expire_credentials",
+        "break_cache",
+        "empty_object",
+        "restore_drill",
+    )
 
     def __init__(self, cleanup, folder, seaweedfs, seed):
         self.dice = Random(seed)
@@ -244,14 +211,6 @@ class Chaos:
     def _add_standby(self):
         self._standby = self._enter(Postgres(primary=self._primary))
         self._primary.require_standby()
-
-
-def spawn(cleanup, work, *arguments):
-    """Run a client in its own process, where it cannot slow down the proxies."""
-    process = PROCESSES.Process(target=work, args=arguments, daemon=True)
-    process.start()
-    cleanup.callback(process.kill)
-    return process
 
 
 async def disconnecting(chaos, work):
