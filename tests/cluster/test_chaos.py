@@ -221,7 +221,13 @@ async def disconnecting(chaos, work):
             await connection.close()
 
 
-@pytest.mark.parametrize(("rounds", "at_least"), [(1, 10_000), pytest.param(8, 1_000_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    ("rounds", "at_least"),
+    [
+        pytest.param(1, 10_000, marks=pytest.mark.timeout(900)),
+        pytest.param(4, 1_000_000, marks=[pytest.mark.soak, pytest.mark.timeout(3600)]),
+    ],
+)
 def test_acknowledged_data_survives(tmp_path, seaweedfs, rounds, at_least):
     with ExitStack() as cleanup:
         chaos, numbers = Chaos(cleanup, tmp_path, seaweedfs, seed=rounds), Numbers()

@@ -15,7 +15,7 @@ from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, descri
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
 
-__all__ = ["Connection", "Database", "Failure", "Session"]
+__all__ = ["Connection", "Database", "Session"]
 
 TIMEOUT_SECONDS: Final = 10.0
 IDLE_SECONDS: Final = 1.0
@@ -24,11 +24,10 @@ PING_SECONDS: Final = 2.0
 _RETRIED_WITHIN_SECONDS: Final = 5.0
 
 
-class Failure(NamedTuple):
+class _Failure(NamedTuple):
     """The latest of a session's consecutive failures."""
 
     message: str
-    could_connect: bool
     is_repeated: bool
     occurred_at: float
 
@@ -48,9 +47,9 @@ class Database:
         self._connector = Connector(parsed)
         self._host = self._connector.current_host
 
-    def session(self) -> Session:
-        """Return a new session, which connects on first use."""
-        return Session(self)
+    def session(self, *, is_background: bool = False) -> Session:
+        """Return a new session, which connects on first use. No client waits for one that `is_background`."""
+        return Session(self, is_background=is_background)
 
     async def connect(self) -> Connection:
         """Open a connection for a session. Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
@@ -71,9 +70,9 @@ class Database:
                         "commits durable; use pool_mode=session, or connect to PostgreSQL directly"
                     )
 
-    def failures(self) -> list[Failure]:
-        """Return the failures of the sessions that keep retrying without success."""
-        return [failure for session in self.sessions if (failure := session.lasting_failure) is not None]
+    def lasting_failure(self) -> str | None:
+        """Return the error of a session that keeps retrying without success while clients wait for it."""
+        return next(filter(None, (one.lasting_failure for one in self.sessions if not one.is_background)), None)
 
     def close(self) -> None:
         """Close the connections of all sessions."""
@@ -88,21 +87,22 @@ class Session:
     `transaction` block has committed.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, *, is_background: bool) -> None:
+        self.is_background = is_background
         self._database = database
         self._connection: Connection | None = None
         self._lock = asyncio.Lock()
         self._problem: str | None = None
-        self._failure: Failure | None = None
+        self._failure: _Failure | None = None
         self._used_at = -math.inf
 
     @property
-    def lasting_failure(self) -> Failure | None:
+    def lasting_failure(self) -> str | None:
         failure = self._failure
         if failure is None or not failure.is_repeated:
             return None
         is_retried = self._lock.locked() or time.monotonic() - failure.occurred_at < _RETRIED_WITHIN_SECONDS
-        return failure if is_retried else None
+        return failure.message if is_retried else None
 
     @asynccontextmanager
     async def use(self, timeout: float = TIMEOUT_SECONDS) -> AsyncIterator[Connection]:
@@ -113,13 +113,12 @@ class Session:
                 it does for a commit that was not replicated. The outcome of writes is then unknown.
         """
         async with self._lock:
-            connection = None
             try:
                 connection = await self._live_connection()
                 with self._guard(connection, timeout):
                     yield connection
             except DatabaseError as error:
-                self._failure = Failure(str(error), connection is not None, self._failure is not None, time.monotonic())
+                self._failure = _Failure(str(error), self._failure is not None, time.monotonic())
                 raise
             self._failure, self._used_at = None, time.monotonic()
 

@@ -66,7 +66,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("broker.id", INT, -1, None, HIGH, READ_ONLY,
             doc="Former name of `node.id`; if both are set, they must be equal."),
     Setting("broker.rack", STRING, None, None, MEDIUM, READ_ONLY,
-            doc="The broker's rack or zone, reported to clients so that they can prefer nearby brokers."),
+            doc="The broker's rack or zone, reported to clients. It does not affect where partitions are placed."),
     Setting("broker.session.timeout.ms", INT, 9000, None, MEDIUM, READ_ONLY,
             doc="Milliseconds without a heartbeat after which the controller fences a broker. " + notes.OWN_CONTROLLER),
     Setting("client.quota.callback.class", CLASS, None, None, LOW, READ_ONLY,

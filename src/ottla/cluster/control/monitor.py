@@ -90,13 +90,14 @@ class Monitor:
         async with self._session.use(QUERY_SECONDS) as connection:
             return {node: report for node, report in (await read_reports(connection)).items() if node != self._node_id}
 
-    async def sign_off(self) -> None:
+    async def sign_off(self, *, trusts_database: bool) -> None:
         """Withdraw the report, and make a last claim that covers all of this broker's commits."""
         if self._has_reported:
             with suppress(ClusterError):
                 async with self._session.use(QUERY_SECONDS) as connection:
                     await withdraw_report(connection, self._node_id)
-                await self.claim_store()
+                if trusts_database:
+                    await self.claim_store()
 
     # -- probes --
 
@@ -150,9 +151,7 @@ class Monitor:
 
     async def report(self) -> None:
         """Publish this broker's state and read that of its peers, if the database is available."""
-        failures = self._services.database.failures()
-        self._note("database", next((one.message for one in failures if not one.could_connect), None))
-        self._warn("query", [f"a query keeps failing: {one.message}" for one in failures if one.could_connect])
+        self._note("database", self._services.database.lasting_failure())
         warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
         can_lead = self._member.is_member and not self._faults
         report = Report(can_lead, self._health.outages() + warnings[:MAX_LISTED], self._access_settings, self._factors)
@@ -163,15 +162,12 @@ class Monitor:
             peers = await self.read_peers()
         except DatabaseError:
             self._has_successor = False
+            return
+        self._has_successor = any(peer.can_lead for peer in peers.values())
+        if differences := "; ".join(disagreements(self._access_settings, peers)):
+            self._health.report(Problem("access", "broker", differences), _log)
         else:
-            self._has_successor = any(peer.can_lead for peer in peers.values())
-            self._warn("access", list(disagreements(self._access_settings, peers)))
-
-    def _warn(self, kind: str, messages: list[str]) -> None:
-        if messages:
-            self._health.report(Problem(kind, "broker", "; ".join(messages)), _log)
-        else:
-            self._health.resolve(kind, "broker")
+            self._health.resolve("access", "broker")
 
     # -- returning after a fault --
 

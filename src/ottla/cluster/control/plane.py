@@ -175,7 +175,7 @@ class ControlPlane:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._monitor.sign_off(), LEAVE_SECONDS)
+            await asyncio.wait_for(self._monitor.sign_off(trusts_database=not self.failure.done()), LEAVE_SECONDS)
 
     # -- joining --
 

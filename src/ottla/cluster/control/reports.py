@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from ottla.cluster.database import Connection
+from ottla.cluster.database import Connection, Session
+
+_POLL_SECONDS: Final = 0.1
 
 
 class Report(NamedTuple):
@@ -28,6 +31,19 @@ async def publish_report(connection: Connection, node_id: int, report: Report, v
 
 async def withdraw_report(connection: Connection, node_id: int) -> None:
     await connection.execute("delete from report where node_id = $1", node_id)
+
+
+async def wait_for_new_reports(session: Session) -> None:
+    """Return when each current report has been replaced or has expired. Raises `DatabaseError`."""
+
+    async def read() -> set[object]:
+        async with session.use() as connection:
+            return set(await connection.fetch("select node_id, expires_at from report where expires_at > now()"))
+
+    unchanged = await read()
+    while unchanged:
+        await asyncio.sleep(_POLL_SECONDS)
+        unchanged &= await read()
 
 
 async def read_reports(connection: Connection) -> dict[int, Report]:

@@ -50,7 +50,7 @@ class Maintenance:
         self._partitions = partitions
         self._failures: dict[str, tuple[float, str]] = {}
         """Since when each failing job has been failing, and its last error."""
-        self._session = services.database.session()
+        self._session = services.database.session(is_background=True)
         self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -10,7 +11,7 @@ from ottla.broker.metadata.image import BrokerImage
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
-from ottla.cluster.control.reports import read_reports
+from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.errors import ClusterError, NotOwner
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import verify_owner
@@ -49,7 +50,7 @@ class Health(NamedTuple):
 async def read_health(services: Services) -> Health:
     """Wait for each broker's next heartbeat and describe the cluster. Raises `ClusterError` or `MetadataRefused`."""
     session = services.database.session()
-    silent = await find_silent_leases(session)
+    silent, _ = await asyncio.gather(find_silent_leases(session), wait_for_new_reports(session))
     async with session.use(SCAN_SECONDS) as connection:
         metadata = await load_state(connection, services.cluster_id)
         live = {lease for (lease,) in await connection.fetch("select id from lease where not fenced")} - silent
