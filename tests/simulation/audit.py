@@ -1,18 +1,22 @@
 """`Auditor`: the checks that run when the faults have stopped."""
 
+import asyncio
 import re
 from collections import Counter
+from functools import partial
 
-from ottla import errors
 from tests.simulation.clients.admin import Admin
-from tests.simulation.clients.client import TopicDeleted
+from tests.simulation.clients.client import GROUP, TopicDeleted
+from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import require
 from tests.simulation.network import check
 
 EARLIEST, LATEST = -2, -1
+OUTAGE_SECONDS = 45
+"""Longer than the slowest disk operation."""
 OPEN_STATES = ["Ongoing", "PrepareCommit", "PrepareAbort"]
-OBSOLETE_FILE = re.compile(r"-(delete|future|stray)/|\.(deleted|cleaned|swap)$")
+OBSOLETE_FILE = re.compile(r"-(delete|future)/|\.(deleted|cleaned|swap)$")
 
 
 class Auditor(Admin):
@@ -21,25 +25,43 @@ class Auditor(Admin):
             await self.must(self.append, partition)
 
     async def check_failures_are_reported(self):
-        """A partition that rejects writes shows in readiness and metrics."""
-        rejecting = []
-        for partition in self.model.partitions():
-            try:
-                await self.must_finish(self.append(partition))
-            except errors.KafkaStorageError:
-                rejecting.append(partition)
-            except (errors.NetworkException, TopicDeleted):
-                pass
-        if rejecting and not any(partition.topic.is_deleted for partition in rejecting):
-            require(self.world.machine.readiness_problems(), "false readiness", rejecting, "reject writes")
-            if self.world.has_metrics:
-                metrics = await self.world.machine.metrics()
-                require(not metrics["ottla_ready"], "false metric", "ottla_ready, but", rejecting, "reject writes")
+        """Whatever keeps failing for clients shows in readiness and metrics."""
+        partitions = self.model.partitions()
+        producer = TransactionalProducer(self.world, f"probe{self.random.randrange(4)}")
+        probes = [partial(self.append, one) for one in partitions]
+        probes += [partial(self._commit, producer.name, partitions[0]), producer.initialize]
+        for probe in self.random.sample(probes, 3):
+            if await self._keeps_failing(probe):
+                failure = (probe, "fails with", repr(self.last_error))
+                require(self.world.machine.readiness_problems(), "false readiness", *failure)
+                if self.world.has_metrics:
+                    metrics = await self.world.machine.metrics()
+                    require(not metrics["ottla_ready"], "false metric", "ottla_ready, but", *failure)
+                    require(metrics["ottla_offline_partitions"], "false metric", "nothing is offline, but", *failure)
+        producer.kill()
+
+    async def _commit(self, group_id, partition):
+        await self.find_coordinator(GROUP, group_id)
+        await self.commit_offset(group_id, partition)
+
+    async def _keeps_failing(self, probe):
+        try:
+            async with asyncio.timeout(OUTAGE_SECONDS):
+                await self.retry(probe)
+        except TimeoutError:
+            self.connection.close()
+            return True
+        except TopicDeleted:
+            pass
+        return False
+
+    async def check_ready(self):
+        problems = self.world.machine.readiness_problems()
+        require(not problems, "false alarm", problems)
 
     async def check_health(self):
         """A broker that serves all its clients says so."""
-        problems = self.world.machine.readiness_problems()
-        require(not problems, "false alarm", problems)
+        await self.check_ready()
         if self.world.has_metrics:
             expected = {"ottla_ready": 1, "ottla_offline_partitions": 0, "ottla_open_transactions": 0}
             for one in self.model.partitions():
@@ -69,6 +91,7 @@ class Auditor(Admin):
             records += more
         partition.observe_bounds(0, end_offset, partition.end_offset)
         partition.check_order()
+        partition.check_deletions(records)
         return records
 
     async def check_records(self):
@@ -96,6 +119,9 @@ class Auditor(Admin):
         for group in (await self.must(self.call, "LIST_GROUPS")).groups:
             require((group.group_type, group.group_state) == ("share", "Empty"), "groups do not expire", group)
         await self.world.eventually(self._check_files)
+        if self.world.has_metrics:
+            problems = [one for one in await self.world.machine.metrics() if one.startswith("ottla_problems")]
+            require(not problems, "false alarm", problems)
 
     async def _check_compaction(self, partition):
         if "min.cleanable.dirty.ratio" in partition.topic.settings:
@@ -110,6 +136,8 @@ class Auditor(Admin):
         obsolete = list(filter(OBSOLETE_FILE.search, paths))
         require(not obsolete, "obsolete files", obsolete)
         directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
+        if self.world.machine.starts > 1:  # the log of a topic whose creation was lost is set aside, never deleted
+            directories = {name for name in directories if not name.endswith("-stray")}
         orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))
         require(not orphans, "logs of deleted topics", orphans)
         require(not disk.leaked_files(), "leaked descriptors", disk.leaked_files())

@@ -13,7 +13,9 @@ from tests.simulation.model import Transaction, require
 
 REPETITIONS = 40
 """In each of two rounds. Memory is compared after each, once its state has had time to expire."""
-FOREIGN_MODULES = ("tests.", "logging", "asyncio", "_asyncio")
+FOREIGN_MODULES = ("tests.", "logging", "asyncio", "_asyncio", "_weakrefset")
+BOUNDED = {"entries in Segment"}
+"""The index of an active segment grows until the segment is full."""
 
 
 async def transaction(world, auditor, partition):
@@ -80,7 +82,9 @@ async def constant_cost(world, auditor):
         sizes.append(_count_objects(world.machine.process.server))
         timers.append(len(world.machine.process.server.timers))
     require(timers[1] - timers[0] < REPETITIONS / 2, "growing timers", operation.__name__, timers)
-    grown = {name: count for name, count in (sizes[1] - sizes[0]).items() if count >= REPETITIONS}
+    grown = {
+        name: count for name, count in (sizes[1] - sizes[0]).items() if count >= REPETITIONS and name not in BOUNDED
+    }
     require(not grown, "growing memory", operation.__name__, grown)
     await auditor.must(auditor.delete, topic)
 

@@ -4,6 +4,7 @@ import errno
 import os
 from functools import partial
 
+from ottla.system import SyncNotStarted
 from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
 
@@ -133,11 +134,11 @@ class Disk(MemoryFileSystem):
         super().make_directory(path)
 
     def sync_file(self, path):
-        self.begin("sync_file", path, opens=True, may_fail=False)
+        self._open_for_sync("sync_file", path)
         super().sync_file(path)
 
     def sync_directory(self, path):
-        self.begin("sync_directory", path, opens=True, may_fail=False)
+        self._open_for_sync("sync_directory", path)
         if self._does_sync_fail(path):
             raise self.device.error(errno.EIO, "sync_directory", path)
         super().sync_directory(path)
@@ -150,6 +151,12 @@ class Disk(MemoryFileSystem):
 
     def volume_bytes(self, path):
         return VOLUME_BYTES, min(self._free_bytes(), REPORTED_FREE_BYTES)
+
+    def _open_for_sync(self, operation, path):
+        try:
+            self.begin(operation, path, opens=True)
+        except OSError as error:
+            raise SyncNotStarted(error.errno, error.strerror, path) from error
 
     def _does_sync_fail(self, path):
         device = self.device

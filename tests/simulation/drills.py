@@ -48,3 +48,13 @@ async def retention_on_a_full_disk(world, auditor):
     world.device.heal()
     await auditor.check_writes([partition])
     await auditor.must(auditor.delete, topic)
+
+
+async def outage(world, auditor):
+    """A lasting fault shows in readiness, which returns without requests: a load balancer would send none."""
+    fault, value = world.random.choice((("capacity_bytes", 0), ("max_open_files", 0), ("error_rate", 1)))
+    world.trace("fault:", fault, value)
+    setattr(world.device, fault, value)
+    await auditor.check_failures_are_reported()
+    world.device.heal()
+    await world.eventually(auditor.check_ready)

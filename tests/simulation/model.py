@@ -7,7 +7,8 @@ observation decides, and all later ones must agree.
 import itertools
 from dataclasses import dataclass, field
 
-WEEK_MS = 7 * 86_400_000
+DAY_MS = 86_400_000
+WEEK_MS = 7 * DAY_MS
 MAX_BYTES_PER_OFFSET = 150
 OPEN, COMMITTING, COMMITTED, ABORTED = "open", "committing", "committed", "aborted"
 
@@ -54,7 +55,7 @@ class Write:
     producer: tuple | None = None
     offset: int | None = None
     is_acknowledged: bool = False
-    may_repeat: bool = False
+    is_tombstone: bool = False
 
 
 @dataclass(eq=False)
@@ -83,6 +84,8 @@ class Partition:
         self.writes = {}
         self.by_offset = {}
         self.start_offset = self.end_offset = self.trimmed_to = 0
+        self.stable_offset = 0
+        """Follows the last record that any consumer has received."""
         self.commits = {}
         """Offset commits by group, in the order in which they were sent."""
         self._model = model
@@ -98,17 +101,18 @@ class Partition:
     def observe_offset(self, write, offset):
         """A Produce or Fetch response has shown where a record is stored."""
         if write.offset != offset:
-            require(write.offset is None or write.may_repeat, "duplicate", self, write, "is also at", offset)
+            require(write.offset is None, "duplicate", self, write, "is also at", offset)
             require(self.by_offset.setdefault(offset, write) is write, "reused offset", self, offset, write)
             write.offset = offset
             self.end_offset = max(self.end_offset, offset + 1)
 
     def observe_record(self, record):
         """A `read_committed` consumer has received a record."""
-        write = self.writes.get(int(record.value))
+        write = self.writes.get(int(record.value or record.headers[0][1]))
         require(write is not None and write.key == record.key, "invented record", self, record)
         self.observe_offset(write, record.offset)
         write.transaction.observe_commit((self, write))
+        self.stable_offset = max(self.stable_offset, record.offset + 1)
 
     def observe_range(self, offsets, records):
         """A `read_committed` consumer has received exactly these records for a range of offsets."""
@@ -139,18 +143,30 @@ class Partition:
         return limit_bytes is not None and later_offsets * MAX_BYTES_PER_OFFSET >= limit_bytes
 
     def may_be_compacted(self, offset):
-        key = self.by_offset[offset].key
-        return self.topic.is_compacted and any(
-            other.key == key
+        write = self.by_offset[offset]
+        if not self.topic.is_compacted:
+            return False
+        if write.is_tombstone and self._model.age_ms(write) >= self.topic.settings.get("delete.retention.ms", DAY_MS):
+            return True
+        return any(
+            other.key == write.key
             and other.transaction.state in (COMMITTING, COMMITTED)
-            and (other.offset is None or other.offset > offset or other.may_repeat)
+            and (other.offset is None or other.offset > offset)
             for other in reversed(self.writes.values())
         )
+
+    def check_deletions(self, records):
+        """In a complete read, no value outlives the tombstone that deleted it."""
+        for record in {record.key: record for record in records}.values():
+            for offset in range(record.offset + 1, self.end_offset):
+                later = self.by_offset.get(offset)
+                if record.value and later is not None and later.key == record.key:
+                    require(later.transaction.state != COMMITTED, "stale value", self, record, "outlived", later)
 
     def check_order(self):
         latest = {}
         for _, write in sorted(self.by_offset.items()):
-            if write.producer is not None and not write.may_repeat:
+            if write.producer is not None:
                 require(latest.get(write.producer, 0) < write.serial, "reordered", self, write)
                 latest[write.producer] = write.serial
 
@@ -161,12 +177,17 @@ class Partition:
         model.committers.setdefault(self.topic.name, {})[group_id] = None
         return commit
 
+    def new_offset_deletion(self, group_id):
+        deletion = self.new_commit(group_id)
+        deletion.serial = -1
+        return deletion
+
     def observe_committed_offset(self, group_id, offset):
         """OffsetFetch has returned a stable offset while no commit was in flight."""
         for commit in reversed(self.commits.get(group_id, ())):
             if commit.serial == offset:
                 commit.transaction.observe_commit((group_id, self, commit))
-                commit.is_acknowledged = True
+                commit.is_acknowledged |= offset >= 0
                 return
             if offset == -1 and self._model.age_ms(commit) >= self._model.offsets_retention_ms:
                 return

@@ -30,12 +30,7 @@ async def power_cuts(world, auditor):
         device.heal()
         error = await machine.start()
         require(error is None, "startup failed", error)
-
-    async def finish(client):
-        await client.wait_for_progress()
-        client.kill()
-
-    await asyncio.gather(*map(finish, clients))
+    await asyncio.gather(*(client.finish() for client in clients))
     await auditor.check_writes([one for one in world.model.partitions() if one.writes])
     await world.eventually(auditor.check_transactions_ended)
     await auditor.check_records()

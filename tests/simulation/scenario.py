@@ -6,21 +6,37 @@ from contextlib import suppress
 from ottla.errors import NetworkException
 from tests.simulation.audit import Auditor
 from tests.simulation.clients.admin import TOPIC_NAMES, Admin
-from tests.simulation.clients.consumers import ClassicMember, Consumer, ConsumerMember, Group, StreamsMember
+from tests.simulation.clients.consumers import (
+    ClassicMember,
+    Consumer,
+    ConsumerMember,
+    Group,
+    SessionConsumer,
+    StreamsMember,
+    any_member,
+)
 from tests.simulation.clients.producers import Producer, TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
-from tests.simulation.drills import retention_on_a_full_disk, share_backlog
+from tests.simulation.drills import outage, retention_on_a_full_disk, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts
 from tests.simulation.settings import topic_settings
 
-DRILLS = {power_cuts: 0.04, share_backlog: 0.04, corruption: 0.04, retention_on_a_full_disk: 0.04, constant_cost: 0.03}
+DRILLS = {
+    power_cuts: 0.04,
+    outage: 0.1,
+    share_backlog: 0.04,
+    corruption: 0.04,
+    retention_on_a_full_disk: 0.04,
+    constant_cost: 0.03,
+}
 """The probability of each after an episode."""
-MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "streams": StreamsMember}
+MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}
+CLIENTS = {"producer": Producer, "transactional": TransactionalProducer, "reader": Consumer, "session": SessionConsumer}
 
 
 class Scenario:
@@ -32,6 +48,7 @@ class Scenario:
         self.drills = [drill for drill in DRILLS if drill.__name__ not in excluded]
         self.auditor = Auditor(world, "auditor")
         self.known_groups = {}
+        self.known_clients = [[kind(world, f"{name}{number}") for number in range(3)] for name, kind in CLIENTS.items()]
 
     async def run(self):
         world, auditor = self.world, self.auditor
@@ -53,13 +70,9 @@ class Scenario:
         await auditor.check_background_jobs()
 
     def _choose_clients(self):
-        """Names recur, so that some clients return after weeks and others use a coordinator for the first time."""
-        kinds = {"producer": Producer, "transactional": TransactionalProducer, "reader": Consumer}
-        return [
-            kind(self.world, f"{name}{number}")
-            for name, kind in kinds.items()
-            for number in self.random.sample(range(4), self.random.choice((0, 1, 1, 2)))
-        ]
+        """Some clients return after weeks, and others use a coordinator for the first time."""
+        random = self.random
+        return [client for kind in self.known_clients for client in random.sample(kind, random.choice((0, 0, 1, 1, 2)))]
 
     def _choose_group(self, kind):
         name = f"{kind}{self.random.randrange(2)}"
@@ -74,16 +87,19 @@ class Scenario:
     async def _episode(self):
         world, auditor = self.world, self.auditor
         admin, clients = Admin(world, "admin"), self._choose_clients()
-        groups = [self._choose_group(kind) for kind in (*MEMBERS, "share") if world.chance(0.3)]
+        groups = [self._choose_group(kind) for kind in (*MEMBERS, "share") if world.chance(0.25)]
         members = [member for group in groups for member in group.members]
         self.faults.victims = clients + members
         for client in (admin, *clients, *members):
-            client.start()
+            if client.is_idle:
+                client.resume()
+            else:
+                client.start()
         await asyncio.sleep(self.random.choice((0, 10, 20)))
         await self.faults.inject(self.random.uniform(10, 50))
         await self._end_faults()
 
-        await asyncio.gather(*(_finish(client) for client in (admin, *clients) if client.is_alive))
+        await asyncio.gather(*(client.finish() for client in (admin, *clients) if client.is_alive))
         await auditor.check_writes([one for one in world.model.partitions() if one.writes])
         await world.eventually(auditor.check_transactions_ended)
         await auditor.check_records()
@@ -124,11 +140,6 @@ class Scenario:
         if world.device.has_failed_sync:  # the only fault that may need a restart
             await self.auditor.check_failures_are_reported()
             _require_started(await self.faults.restart())
-
-
-async def _finish(client):
-    await client.wait_for_progress()
-    client.kill()
 
 
 def _require_started(error):

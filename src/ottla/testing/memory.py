@@ -69,7 +69,9 @@ class _Inode:
 
     def after_power_cut(self, dice: Random) -> _Inode:
         content = self._torn(dice)
-        return _Inode(content, content)
+        survivor = _Inode(content, content)
+        survivor.modified_ms = self.modified_ms
+        return survivor
 
     def _torn(self, dice: Random) -> bytes:
         data, durable = self._as_written(), self.durable

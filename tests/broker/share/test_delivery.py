@@ -232,3 +232,7 @@ async def test_dead_letters_go_only_to_topics_that_allow_them(room, caplog, name
     await queue.finished()
     assert await room.read_all(name) == []
     assert "without dead letters" in caplog.text
+    health = room.running.server.broker.health
+    assert [problem.kind for problem in health.problems()] == ["dead-letters"]
+    await worker.close()
+    assert not health.problems()

@@ -4,8 +4,9 @@ from ottla import errors
 from tests.simulation.clients.client import Client, topics_field
 from tests.simulation.model import Topic
 from tests.simulation.network import check
-from tests.simulation.settings import topic_settings
+from tests.simulation.settings import TOPIC, topic_settings
 
+TOPIC_RESOURCE = 2
 TOPIC_NAMES = ("a", "b", "c")
 
 
@@ -29,6 +30,8 @@ class Admin(Client):
             await self.retry(self.delete, topic)
         elif self.world.chance(0.2):
             await self.retry(self.grow, topic)
+        elif self.world.chance(0.2):
+            await self.configure(topic, "segment.ms", self.random.choice(TOPIC["segment.ms"]))
         elif self.world.chance(0.5) and "," in self.world.settings["log.dirs"]:
             await self.move(self.random.choice(topic.partitions))
         elif not topic.is_compacted:
@@ -57,6 +60,11 @@ class Admin(Client):
         response = await self.call("CREATE_PARTITIONS", topics=topics, timeout_ms=30_000)
         _check_unless(response.results[0].error_code, errors.InvalidPartitions)
         self.model.grow(topic, count)
+
+    async def configure(self, topic, name, value):
+        configs = [{"name": name, "value": str(value)}]
+        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic.name, "configs": configs}
+        check((await self.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])).responses[0].error_code)
 
     async def trim(self, partition):
         offset = self.random.randint(0, partition.end_offset)

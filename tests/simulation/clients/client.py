@@ -47,6 +47,7 @@ class Client:
         self.connection = Connection(world, name)
         self.call = self.connection.call
         self.last_error = None
+        self.is_idle = False
         self._progress = asyncio.Event()
         self._task = None
         self.reset()
@@ -63,6 +64,11 @@ class Client:
 
     def start(self):
         self.reset()
+        self.resume()
+
+    def resume(self):
+        """Continue after `finish`, as an application that was idle."""
+        self.is_idle = False
         self._task = self.world.loop.spawn(self._run())
 
     def kill(self):
@@ -75,6 +81,12 @@ class Client:
     async def wait_for_progress(self):
         self._progress.clear()
         await self.must_finish(self._progress.wait())
+
+    async def finish(self):
+        """Stop after one more successful step."""
+        await self.wait_for_progress()
+        self.kill()
+        self.is_idle = True
 
     async def must_finish(self, awaitable):
         return await self.world.within_limit(awaitable, "no progress", lambda: f"{self.name}: {self.last_error!r}")
@@ -121,11 +133,14 @@ class Client:
     def new_writes(self, partition, count=1, *, age_ms=0, producer=None, transaction=None):
         timestamp_ms = self.world.loop.wall_ms() - age_ms
         keys = [b"%d" % self.random.randrange(6) for _ in range(count)]
-        return [partition.new_write(timestamp_ms, key, producer, transaction) for key in keys]
+        writes = [partition.new_write(timestamp_ms, key, producer, transaction) for key in keys]
+        writes[0].is_tombstone = partition.topic.is_compacted and self.world.chance(0.2)
+        return writes
 
     async def produce(self, partition, writes, *, sequence=-1, version=13, transactional_id=None):
         records = batch(
-            *(b"%d" % write.serial for write in writes),
+            *(None if write.is_tombstone else b"%d" % write.serial for write in writes),
+            headers=(("serial", b"%d" % writes[0].serial),) if writes[0].is_tombstone else (),
             keys=[write.key for write in writes],
             timestamp_ms=writes[0].timestamp_ms,
             producer=writes[0].producer and (*writes[0].producer, sequence),
@@ -160,6 +175,9 @@ class Client:
         response = await self.call("FETCH", isolation_level=1, min_bytes=1, max_wait_ms=max_wait_ms, topics=topics)
         check_exists(partition)
         (result,) = response.responses[0].partitions
+        return await self.observe_fetch(partition, offset, result, known_end_offset)
+
+    async def observe_fetch(self, partition, offset, result, known_end_offset):
         if result.error_code == errors.OffsetOutOfRange.code:
             return await self.list_offset(partition, -2), []
         check(result.error_code)

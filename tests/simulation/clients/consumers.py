@@ -1,12 +1,14 @@
 """A standalone consumer, and the members of classic, consumer and streams groups."""
 
-import json
-
 from ottla import errors
-from tests.simulation.clients.client import FETCH_BYTES, GROUP, Client
+from ottla.protocol.codec import decode
+from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
+from ottla.protocol.internal.framing import encode_versioned
+from tests.simulation.clients.client import FETCH_BYTES, GROUP, Client, check_exists, topics_field
 from tests.simulation.model import require
 from tests.simulation.network import check
 from tests.support.group_wire import subscription
+from tests.support.share import build
 from tests.support.streams import subtopology, topology
 
 REBALANCE_TIMEOUT_MS = 30_000
@@ -29,6 +31,47 @@ class Consumer(Client):
         if self.world.chance(0.5):
             await self.check_committed_offsets(self.name, partition.topic)
             await self.commit_offset(self.name, partition)
+        elif self.world.chance(0.1):
+            await self._delete_group()
+
+    async def _delete_group(self):
+        deletions = [one.new_offset_deletion(self.name) for one in self.model.partitions() if self.name in one.commits]
+        (result,) = (await self.call("DELETE_GROUPS", groups_names=[self.name])).results
+        if result.error_code != errors.GroupIdNotFound.code:
+            check(result.error_code)
+            for deletion in deletions:
+                deletion.is_acknowledged = True
+
+
+class SessionConsumer(Client):
+    """Follows one topic in an incremental fetch session, which must report every partition that has new records."""
+
+    def reset(self):
+        self.positions, self.sent = {}, {}
+        self.session = (0, 0)
+
+    async def step(self):
+        self.positions = self.positions or dict.fromkeys(self.choose_partition().topic.partitions, 0)
+        partitions = list(self.positions)
+        stable = {one: one.stable_offset for one in partitions}
+        ends = {one: one.end_offset for one in partitions}
+        (session_id, epoch), self.session = self.session, (0, 0)
+        topics = [
+            topics_field(one, fetch_offset=offset, partition_max_bytes=FETCH_BYTES)[0]
+            for one, offset in self.positions.items()
+            if not epoch or self.sent[one] != offset
+        ]
+        self.sent = dict(self.positions)
+        session = {"session_id": session_id, "session_epoch": epoch}
+        response = await self.call("FETCH", isolation_level=1, min_bytes=1, max_wait_ms=2_000, topics=topics, **session)
+        check_exists(partitions[0])
+        check(response.error_code)
+        for result in (result for topic in response.responses for result in topic.partitions):
+            one = partitions[result.partition_index]
+            self.positions[one], _ = await self.observe_fetch(one, self.sent[one], result, ends[one])
+            del stable[one]
+        require(all(self.sent[one] >= offset for one, offset in stable.items()), "missed records", self.sent, stable)
+        self.session = (response.session_id, epoch + 1)
 
 
 class Group:
@@ -69,6 +112,7 @@ class Member(Client):
     def __init__(self, world, name, group):
         self.group = group
         self.instance_id = name if world.chance(0.2) else None
+        self.uses_pattern = world.chance(0.3)
         self.member_id = f"{name}.{next(world.model.serials)}"
         super().__init__(world, name)
 
@@ -126,6 +170,7 @@ class ClassicMember(Member):
 
     async def _join(self):
         self.must_join, self.assignment = True, []
+        self.partition_count = len(self.group.partitions())
         joined = await self.send(
             "JOIN_GROUP",
             session_timeout_ms=20_000,
@@ -138,17 +183,22 @@ class ClassicMember(Member):
             return await self._join()
         check(joined.error_code)
         self.member_id, self.epoch = joined.member_id, joined.generation_id
-        count, size = len(self.group.partitions()), len(joined.members)
+        count, size = self.partition_count, len(joined.members)
         assignments = [
-            {"member_id": member.member_id, "assignment": json.dumps([count, *range(number, count, size)]).encode()}
+            {"member_id": member.member_id, "assignment": self._encode(range(number, count, size))}
             for number, member in enumerate(joined.members)
         ]
         synced = await self.send("SYNC_GROUP", version=4, assignments=assignments)
         check(synced.error_code)
         require(synced.assignment, "empty assignment", self.name)
-        self.partition_count, *self.assignment = json.loads(bytes(synced.assignment))
+        assigned = decode(ConsumerProtocolAssignment, 0, memoryview(synced.assignment)[2:]).assigned_partitions
+        self.assignment = [index for topic in assigned for index in topic.partitions]
         self.must_join = False
         return None
+
+    def _encode(self, indexes):
+        topics = [{"topic": self.group.topic_name, "partitions": list(indexes)}] if indexes else []
+        return encode_versioned(build(ConsumerProtocolAssignment, {"assigned_partitions": topics}), 0)
 
     async def leave(self):
         await self.send("LEAVE_GROUP", member_id="", members=[self.identity])
@@ -156,6 +206,11 @@ class ClassicMember(Member):
 
 class ConsumerMember(Member):
     API = "CONSUMER_GROUP_HEARTBEAT"
+
+    def subscription(self):
+        if self.uses_pattern:
+            return {"subscribed_topic_names": [], "subscribed_topic_regex": f"({self.group.topic_name})"}
+        return {"subscribed_topic_names": [self.group.topic_name], "subscribed_topic_regex": ""}
 
     def assigned_partitions(self):
         owned = {(topic["topic_id"], index) for topic in self.assignment for index in topic["partitions"]}
@@ -165,8 +220,8 @@ class ConsumerMember(Member):
         response = await self.send(
             self.API,
             rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
-            subscribed_topic_names=[self.group.topic_name],
             topic_partitions=self.assignment,
+            **self.subscription(),
         )
         check(response.error_code)
         self.epoch = response.member_epoch
@@ -176,6 +231,11 @@ class ConsumerMember(Member):
 
     async def leave(self):
         await self.send(self.API, member_epoch=-1)
+
+
+def any_member(world, name, group):
+    """With members of both protocols, a group is upgraded and downgraded as they come and go."""
+    return world.random.choice((ClassicMember, ConsumerMember))(world, name, group)
 
 
 class StreamsMember(ConsumerMember):

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
+from copy import copy
 
 from ottla import errors
 from tests.simulation.clients.client import GROUP, TRANSACTION, Client, check_exists, topics_field
@@ -87,7 +89,21 @@ class TransactionalProducer(Producer):
             partition = self.choose_partition()
             await self.retry(self._send_offset, partition, partition.new_commit(self.name, transaction))
         await asyncio.sleep(self.random.choice((0, 1, 8)))
-        await self.retry(self.end, transaction, commit=self.world.chance(0.6))
+        if self.world.chance(0.1):
+            await self._become_zombie(transaction)
+        else:
+            await self.retry(self.end, transaction, commit=self.world.chance(0.6))
+
+    async def _become_zombie(self, transaction):
+        """Carry on after a new instance has started. Nothing of the transaction may be read."""
+        zombie = copy(self)
+        self.reset()
+        await self.retry(self.initialize)
+        transaction.observe_abort(f"{self.name} was fenced")
+        with suppress(*self.RESETTING_ERRORS):
+            await zombie.write(transaction, self.choose_partition())
+        with suppress(*self.RESETTING_ERRORS):
+            await zombie.retry(zombie.end, transaction, commit=True)
 
     async def write(self, transaction, partition):
         if not self.bumps_epoch:

@@ -43,6 +43,7 @@ class ShareWorker(ConsumerMember):
 
     def reset(self):
         super().reset()
+        self.uses_pattern = False
         self.session_epoch = 0
         self.session_partitions = []
 

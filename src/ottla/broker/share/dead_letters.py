@@ -25,6 +25,7 @@ from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, OffsetOutOfRange
+from ottla.health import Problem
 from ottla.model import IsolationLevel
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import RecordReader
@@ -33,6 +34,7 @@ from ottla.records.record import Headers, Record
 _log = logging.getLogger(__name__)
 
 MAX_LETTERS: Final = 500
+PROBLEM_KIND: Final = "dead-letters"
 RETRY_MS: Final = 1_000
 TOPIC_SETTING: Final = "errors.deadletterqueue.group.enable"
 REJECTED: Final = "Offset rejected by client."
@@ -48,6 +50,11 @@ class DeadLetters:
         self._group_id = group_id
         self._source = source
         self._calls = calls
+        self._subject = f"group {group_id!r} in {source.topic_partition}"
+
+    def resolve_problem(self) -> None:
+        """Stop reporting a failed write."""
+        self._broker.health.resolve(PROBLEM_KIND, self._subject)
 
     def archive(self, window: Window, stored: Outcome, rules: Rules) -> Steps[None]:
         """Write one batch of the window's dead letters once `stored` confirms their state, and archive them."""
@@ -60,12 +67,17 @@ class DeadLetters:
         try:
             del letters[(yield from self._write(letters, rules)) :]
         except KafkaError as error:
+            if not self._calls.is_wanted():
+                return
             where = {"group": self._group_id, "partition": str(self._source.topic_partition), "offset": letters[0][0]}
+            message = f"cannot write the dead letters of {self._subject}: {error}"
+            self._broker.health.report(Problem(PROBLEM_KIND, self._subject, message), _log)
             if error.retriable and not isinstance(error, CorruptMessage):
-                _log.warning("cannot write dead letters, retrying: %s", error, extra=where)
                 yield from self._calls.sleep(RETRY_MS)
                 return
             _log.error("archiving %d records without dead letters: %s", len(letters), error, extra=where)
+        else:
+            self.resolve_problem()
         for offset, _ in letters:
             window.archive(offset, offset + 1, ARCHIVING)
 

@@ -62,6 +62,7 @@ class SharePartition:
         self._on_change = on_change
         self._calls = broker.share_calls(lambda: self.error is None)
         self._reader = LogReader(partition, broker.offload)
+        self._dead_letters = DeadLetters(broker, key.group_id, partition, self._calls)
         self._window = Window(UNSET)
         self._writer = StateWriter(key, ShareState(), self._window, self._calls)
         self._expiry = Deadline(broker.timers, broker.clock, self._expire_locks)
@@ -80,6 +81,7 @@ class SharePartition:
         if self.error is None:
             self.error = error
             self._expiry.cancel()
+            self._dead_letters.resolve_problem()
             self._on_change(self)
             self._writer.finish_waiting(error)
 
@@ -224,8 +226,7 @@ class SharePartition:
             self._spawn(self._archive())
 
     def _archive(self) -> Steps[None]:
-        letters = DeadLetters(self._broker, self.key.group_id, self.partition, self._calls)
-        yield from letters.archive(self._window, self._writer.when_durable(), self._rules.current())
+        yield from self._dead_letters.archive(self._window, self._writer.when_durable(), self._rules.current())
         self._is_archiving = False
 
     def _spawn(self, steps: Steps[None]) -> None:
