@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from ottla.model import TopicPartition
 
-OUTAGES_ENTRY: Final = "ottla.health.outages"
+OUTAGES_ENTRY: Final = "ottla-outages"
 """The DescribeConfigs entry with a broker's outages. It is no setting, and is returned only if requested by name."""
 MAX_LISTED: Final = 5
 

@@ -232,3 +232,34 @@ def test_a_jafka_log_keeps_positions_and_offsets(is_indexed, byte):
     assert "1 placeholder" in log.repair()
     assert log.read_committed() == VALUES | {2: bytes(len(VALUES[2]))}
     assert log.disk.size(path) == len(data)
+
+
+@pytest.mark.parametrize("offset", [1, 6], ids=["inactive segment", "active segment"])
+def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offset, monkeypatch):
+    monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
+    log = filled(internal_segment_bytes=320, retention_ms=3_600_000)
+    log.stop()
+    path, position, _ = log.locate(offset)
+    log.flip(path, position + 70)
+    log.start()
+    for _ in range(20):
+        log.advance(30)
+    (problem,) = log.manager.health.problems()
+    assert f"{path}, byte {position}: " in problem.message
+    assert log.append(b"new") == len(VALUES)
+    for _ in range(4):
+        log.advance(3600)
+    assert not log.problems()
+
+
+def test_compaction_during_a_scrub_is_no_corruption(monkeypatch, caplog):
+    monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
+    log = SimulatedPartition(cleanup_policy=("compact",))
+    for size in range(1, 9):
+        log.append(bytes(size * 10), key=b"%d" % (size % 5))
+    for _ in range(3):
+        log.advance(30)
+    log.manager.log(TP).roll()
+    for _ in range(10):
+        log.advance(30)
+    assert (len(log.read_committed()), caplog.text) == (5, "")

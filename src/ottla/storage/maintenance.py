@@ -6,6 +6,7 @@
 | Retention | `log.retention.check.interval.ms` |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
+| Check for corruption | A week |
 | Time-based flush | The smallest `flush.ms` of any log, if set |
 | Deletion of obsolete files | When their delay expires |
 
@@ -44,10 +45,13 @@ from ottla.storage.scheduler import Scheduler
 if TYPE_CHECKING:
     from ottla.storage.cleanup.cleaner import Cleaner
     from ottla.storage.cleanup.retention import RetentionManager, RetentionTarget
+    from ottla.storage.scrubber import Scrubber
 
 _log = logging.getLogger(__name__)
 
 FLUSH_TASK: Final = "flush.ms"
+SCRUB_RATE: Final = "ottla.log.scrub.bytes.per.second"
+SCRUB_INTERVAL_MS: Final = 7 * 24 * 60 * 60 * 1000
 CLEANER_TASK: Final = "compaction"
 
 
@@ -66,6 +70,7 @@ class LogMaintenance:
         "_registry",
         "_retention",
         "_scheduler",
+        "_scrubber",
         "_settings",
         "_timers",
     )
@@ -88,6 +93,7 @@ class LogMaintenance:
         self._deletions = deletions
         self._retention: RetentionManager | None = None
         self._scheduler: Scheduler | None = None
+        self._scrubber: Scrubber | None = None
         self._cleaner: Cleaner | None = None
         self._clean_offsets: dict[TopicPartition, int] = {}
         """Each log's first dirty offset. Owned by the cleaner once that exists."""
@@ -117,6 +123,8 @@ class LogMaintenance:
         scheduler.add(
             CLEANER_TASK, partial(self._start_task, CLEANER_TASK, self._clean), _cleaning_interval_ms(settings)
         )
+        if settings.integer(SCRUB_RATE):
+            scheduler.add("scrub", partial(self._start_task, "scrub", self._scrub), SCRUB_INTERVAL_MS)
         self._clean_offsets = self._read_clean_offsets()
         self._scheduler = scheduler
         self._deletions.on_add = scheduler.reschedule
@@ -190,6 +198,14 @@ class LogMaintenance:
             )
             self._cleaner.configure(self._settings)
         self._cleaner.clean()
+
+    def _scrub(self) -> None:
+        if self._scrubber is None:
+            from ottla.storage.scrubber import Scrubber
+
+            self._scrubber = Scrubber(self._context, self._background, self._timers, self._settings.integer(SCRUB_RATE))
+        locations = self._registry.by_partition.items()
+        self._scrubber.scrub([one.directory.partition_path(partition) for partition, one in locations if one.is_clean])
 
     def _flush_rolled(self) -> None:
         for log in self._logs.opened.values():

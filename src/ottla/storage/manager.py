@@ -73,7 +73,7 @@ from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.retries import Retries
 from ottla.storage.shutdown import prepare_close, shut_down
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ottla.storage.loader")  # this module's name is a released alias of that logger
 
 READ_ERROR_SECONDS: Final = 300.0
 """How long a failed cold read stays reported. Probing a bad sector could block for seconds."""
@@ -121,7 +121,7 @@ class LogManager:
         self.loader = LogLoader(self._registry, self._context, config, journals)
         self._creator = DirectoryCreator(self._registry, self._context)
         self._deletions = DeletionQueue(clock)
-        self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context)
+        self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context.retries)
         self._moves = LogMoves(self, self._context, self._background, self._deletions)
         self._futures: list[FoundFuture] = []
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)

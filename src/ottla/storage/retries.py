@@ -17,10 +17,10 @@ RETRY_SECONDS: Final = 1.0
 class Retries:
     """At most one pending retry for each kind of problem and subject. All methods run on the event loop."""
 
-    __slots__ = ("_clock", "_health", "_pending", "_timers")
+    __slots__ = ("_clock", "_pending", "_timers", "health")
 
     def __init__(self, health: Health, clock: Clock) -> None:
-        self._health = health
+        self.health = health
         self._clock = clock
         self._timers: Timers | None = None
         self._pending: dict[tuple[str, Subject], Callable[[], object]] = {}
@@ -41,7 +41,7 @@ class Retries:
 
         `retry` must lead to `Health.resolve` or another report. If it raises a storage error, it is called again.
         """
-        self._health.report(problem, log)
+        self.health.report(problem, log)
         self._schedule(problem.kind, problem.subject, retry, seconds)
 
     def _schedule(self, kind: str, subject: Subject, retry: Callable[[], object], seconds: float) -> None:
@@ -55,7 +55,7 @@ class Retries:
 
     def _run(self, kind: str, subject: Subject, seconds: float) -> None:
         retry = self._pending.pop((kind, subject))
-        if self._timers is not None and self._health.is_reported(kind, subject):
+        if self._timers is not None and self.health.is_reported(kind, subject):
             try:
                 retry()
             except (OSError, KafkaStorageError):

@@ -13,7 +13,8 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import LoadPoint, recover_segment
+from ottla.storage.log.recovery import LoadPoint
+from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from tests.storage.harness import A_DAY_MS, CLEAN, UNCLEAN, golden_lines, make_batch, make_host, open_log
 from tests.storage.producers import describe_producers

@@ -72,6 +72,7 @@ MODULES: Final = (
     "ottla.storage.flush.flusher",
     "ottla.storage.jafka.log",
     "ottla.storage.jafka.manager",
+    "ottla.storage.jafka.mirror",
     "ottla.storage.jafka.topic_log",
     "ottla.storage.journal.journals",
     "ottla.storage.journal.replay",
@@ -80,7 +81,9 @@ MODULES: Final = (
     "ottla.storage.loader",
     "ottla.storage.log.partition_log",
     "ottla.storage.log.recovery",
+    "ottla.storage.log.replay",
     "ottla.storage.log.swap",
+    "ottla.storage.log.tail",
     "ottla.storage.logdir.checkpointer",
     "ottla.storage.maintenance",
     "ottla.storage.partitions.creation",
@@ -88,6 +91,7 @@ MODULES: Final = (
     "ottla.storage.partitions.location",
     "ottla.storage.partitions.moves",
     "ottla.storage.partitions.registry",
+    "ottla.storage.scrubber",
     "ottla.storage.shutdown",
 )
 """The broker modules that have a logger, listed because some are imported lazily."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from itertools import count
 from typing import Final
@@ -10,7 +11,7 @@ from ottla.errors import KafkaStorageError
 from ottla.storage.fs.files import File, FileSystem
 
 CORRUPT_MARKER: Final = "corrupt"
-"""An empty file that makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
+"""Makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
 REMOVED_SUFFIX: Final = ".removed"
 REMEDY: Final = "stop the broker, then restore the partition from a backup or run `ottla storage repair`"
 _COPY_BYTES: Final = 1 << 20
@@ -20,12 +21,28 @@ class CorruptLog(KafkaStorageError):
     """Data that may have been acknowledged is invalid. Unlike an I/O error, this does not go away by itself."""
 
 
-def mark_corrupt(filesystem: FileSystem, directory: str, problem: str) -> CorruptLog:
+def mark_corrupt(filesystem: FileSystem, directory: str, problem: str, durable_offset: int = 0) -> CorruptLog:
     """Create the marker if possible, and return the error that keeps the log offline."""
     with suppress(OSError):
-        filesystem.write(f"{directory}/{CORRUPT_MARKER}", b"")
-        filesystem.sync_directory(directory)
+        write_marker(filesystem, directory, durable_offset)
     return CorruptLog(f"{problem}; the partition is offline and its records are kept: {REMEDY}")
+
+
+def write_marker(filesystem: FileSystem, directory: str, durable_offset: int) -> None:
+    """Durably create the marker. It keeps the durable offset, which the journal tells only once. Raises `OSError`."""
+    path = f"{directory}/{CORRUPT_MARKER}"
+    filesystem.open(path, create=True).close()  # an empty one also fits on a full disk
+    filesystem.sync_directory(directory)
+    filesystem.replace(path, b"version=1\ndurable.offset=%d\n" % durable_offset)
+
+
+def read_marked_offset(filesystem: FileSystem, directory: str) -> int:
+    """Return the marker's durable offset, or 0 if there is none. Raises `OSError`."""
+    with suppress(FileNotFoundError):
+        data = filesystem.read(f"{directory}/{CORRUPT_MARKER}")
+        if match := re.fullmatch(rb"version=1\ndurable\.offset=(\d{1,18})\n", data):
+            return int(match[1])
+    return 0
 
 
 def clear_marker(filesystem: FileSystem, directory: str) -> None:

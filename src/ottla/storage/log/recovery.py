@@ -5,7 +5,7 @@ Writers maintain these invariants, and recovery restores them:
 * Segments are named after their base offset and do not overlap. The last one is active.
 * After a clean shutdown only the end of the last segment is read. Otherwise batches are validated from the recovery
   point's segment on, or from a later resume point (see `resume_points`).
-* Invalid bytes are a torn tail, which is truncated, only if the crash explains them (`_Loader._check_is_torn`).
+* Invalid bytes are a torn tail, which is truncated, only if the crash explains them (see `tail`).
   Anything else raises `CorruptLog` and leaves the segments as they are. docs/design/storage.md has the reasons.
 * Indexes are derived data, rebuilt if missing, truncated, corrupt or from another segment. The loss of a transaction
   index alone cannot be detected.
@@ -21,31 +21,31 @@ Writers maintain these invariants, and recovery restores them:
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
-from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, KafkaStorageError
-from ottla.health import Problem
-from ottla.model import NO_TIMESTAMP_MS, TopicPartition
+from ottla.errors import KafkaError, KafkaStorageError
+from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.records.builder import empty_batch
-from ottla.records.control import marker_of
-from ottla.records.legacy import LegacyBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CORRUPT_MARKER, CorruptLog, clear_marker, mark_corrupt, save_removed
+from ottla.storage.log.corruption import (
+    CORRUPT_MARKER,
+    CorruptLog,
+    clear_marker,
+    read_marked_offset,
+)
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_append import apply_batch
-from ottla.storage.log.producer_state import BatchMetadata, CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.replay import replay_batch, replay_segment
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
-from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, Shape
+from ottla.storage.log.scan import NO_FOLLOWING, Shape
 from ottla.storage.log.segment import (
     CURRENT_MAGIC,
     LOG_SUFFIX,
@@ -53,12 +53,11 @@ from ottla.storage.log.segment import (
     SNAPSHOT_SUFFIX,
     TIME_INDEX_SUFFIX,
     TXN_INDEX_SUFFIX,
-    BatchSpan,
     Segment,
     format_offset,
-    walk_batches,
 )
 from ottla.storage.log.swap import finish_swaps
+from ottla.storage.log.tail import TailPolicy
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
@@ -112,9 +111,10 @@ def load_log(
 def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: int) -> int:
     """Return the size of the segments that recovery would read. Raises `OSError`."""
     size_bytes = 0
-    for base_offset in reversed(file_offsets(filesystem.list(directory), LOG_SUFFIX)):
+    names = filesystem.list(directory)
+    for base_offset in reversed(file_offsets(names, LOG_SUFFIX)):
         size_bytes += filesystem.size(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
-        if base_offset <= recovery_point:
+        if base_offset <= recovery_point and CORRUPT_MARKER not in names:
             break
     return size_bytes
 
@@ -134,6 +134,7 @@ class _Loader:
         "_producers",
         "_resume",
         "_segments",
+        "_tail",
         "_truncated_bytes",
     )
 
@@ -162,12 +163,15 @@ class _Loader:
 
     def load(self, point: LoadPoint) -> PartitionLog:
         self._find_segments()
-        if CORRUPT_MARKER in self._names:
-            point = LoadPoint(
-                False, 0, point.log_start_offset, acknowledged_offset=point.durable_offset, may_have_holes=False
-            )
-        elif point.is_clean or MARK in self._names:
-            point = point._replace(may_have_holes=not point.is_clean)
+        point = self._apply_markers(point)
+        self._tail = TailPolicy(
+            self._context,
+            self._partition,
+            self._directory,
+            self._producers,
+            point.durable_offset,
+            may_have_holes=point.may_have_holes,
+        )
         self._load_epochs()
         first_checked = len(self._segments)
         if not point.is_clean:
@@ -183,12 +187,13 @@ class _Loader:
                 self._rebuild_txn_index(segment)
         self._check_from(first_checked, point)
         if self._segments and self._segments[-1].has_torn_end:
-            self._note_torn_end(point)
+            self._note_torn_end()
         is_reset = not self._segments or self._segments[-1].next_offset < point.log_start_offset
         if is_reset:
             self._start_at(point.log_start_offset)
         if _end_above_index(self._segments[-1]) < point.durable_offset:
-            self._skip_lost_end(point.durable_offset)
+            self._tail.skip_lost_end(self._segments[-1], self._epochs.latest_epoch)
+            self._sync(self._segments[-1:], is_on_disk=False)
         if CORRUPT_MARKER in self._names:
             clear_marker(self._context.filesystem, self._directory)
         log_end_offset = self._segments[-1].next_offset
@@ -212,6 +217,13 @@ class _Loader:
         if point.uses_resume_points:
             log.resume_writer = self._new_resume_writer(point)
         return log
+
+    def _apply_markers(self, point: LoadPoint) -> LoadPoint:
+        """Correct the checkpointed state for known corruption or a failed flush."""
+        if CORRUPT_MARKER in self._names:
+            durable_offset = max(point.durable_offset, read_marked_offset(self._context.filesystem, self._directory))
+            return LoadPoint(False, 0, point.log_start_offset, acknowledged_offset=durable_offset, may_have_holes=False)
+        return point._replace(may_have_holes=not point.is_clean and (point.may_have_holes or MARK in self._names))
 
     def _find_resume_point(self, point: LoadPoint) -> ResumePoint | None:
         if not point.uses_resume_points or RESUME_POINTS not in self._names:
@@ -319,14 +331,14 @@ class _Loader:
                 segment.has_torn_end = segment.is_full = True
             first = next(segment.batches_from(0), None)
         except KafkaStorageError as error:
-            raise self._corrupt(f"{segment.file.path}: {error}") from error
+            raise self._tail.corrupt(f"{segment.file.path}: {error}") from error
         if first is not None:
             segment.rolling_timestamp_ms = first.max_timestamp_ms
 
-    def _note_torn_end(self, point: LoadPoint) -> None:
+    def _note_torn_end(self) -> None:
         """Handle an incomplete last batch after a clean shutdown. The next append truncates it."""
         active = self._segments[-1]
-        invalid = self._check_is_torn(active, [], point)
+        invalid = self._tail.prepare_truncation(active, [])
         _log.error(
             "%s, byte %d: incomplete batch despite a clean shutdown; truncating %d bytes",
             active.file.path,
@@ -411,7 +423,10 @@ class _Loader:
         file = segment.file.get()
         for span in segment.batches_from(segment.position_of(from_offset) if from_offset > segment.base_offset else 0):
             if span.magic >= CURRENT_MAGIC:
-                _apply_batch(producers, indexed, RecordBatch(file.pread(span.size_bytes, span.position)))
+                batch = RecordBatch(file.pread(span.size_bytes, span.position))
+                if batch.has_producer_id and not batch.is_crc_valid():  # it could turn an abort into a commit
+                    raise self._tail.corrupt(f"{segment.file.path}, byte {span.position}: {Shape.CHECKSUM.value}")
+                replay_batch(producers, indexed, batch)
 
     def _check_from(self, slot: int, point: LoadPoint) -> None:
         """Validate the segments from `slot` on and truncate a torn tail. Raises `CorruptLog`."""
@@ -425,7 +440,7 @@ class _Loader:
             size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
             replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
             if segment.size_bytes < size_bytes:
-                self._truncate(segment, [] if segment.next_offset == following else later, point)
+                self._truncate(segment, [] if segment.next_offset == following else later)
             if not is_synced or self._truncated_bytes:
                 segment.store_indexes()
             if segment is self._segments[-1]:
@@ -436,11 +451,11 @@ class _Loader:
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._epochs.store()
 
-    def _truncate(self, segment: Segment, later: list[Segment], point: LoadPoint) -> None:
+    def _truncate(self, segment: Segment, later: list[Segment]) -> None:
         """Remove the invalid rest of a segment and the `later` ones. Raises `CorruptLog` unless that is a torn tail."""
         is_padding = not later and segment is not self._segments[-1]  # no offset is missing
         if not is_padding:
-            self._check_is_torn(segment, later, point)
+            self._tail.prepare_truncation(segment, later)
         removed = segment.file.get().size() - segment.size_bytes + sum(one.size_bytes for one in later)
         if later:  # first, or another crash would leave them after an undetectable gap
             self._remove(later)
@@ -449,59 +464,6 @@ class _Loader:
         segment.trim()
         self._truncated_bytes += removed
         _log.warning("%s: truncated %d bytes at offset %d", self._partition, removed, segment.next_offset)
-
-    def _check_is_torn(self, segment: Segment, later: list[Segment], point: LoadPoint) -> Invalid:
-        """Raise `CorruptLog` unless the log may be truncated after the valid part of `segment`.
-
-        Saves the bytes first if they could be anyone's only copy.
-        """
-        scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
-        invalid = scanner.invalid_at(segment.size_bytes, segment.next_offset)
-        is_followed = invalid.end < scanner.size_bytes or any(one.size_bytes for one in later)
-        was_durable = segment.next_offset < point.durable_offset
-        if was_durable:
-            is_torn = invalid.shape is Shape.INCOMPLETE and not later and self._can_skip_offsets
-        else:
-            is_torn = point.may_have_holes or not (is_followed or later or invalid.is_complete_batch)
-        if not is_torn:
-            raise self._corrupt(
-                f"{segment.file.path}, byte {invalid.position}: {invalid.shape.value} "
-                f"(corruption at offset {invalid.first_offset})"
-            )
-        if is_followed or was_durable:
-            self._save(segment, invalid.position)
-            for one in later:
-                self._save(one, 0)
-        return invalid
-
-    def _save(self, segment: Segment, position: int) -> None:
-        file = segment.file.get()
-        if position < file.size():
-            path = save_removed(self._context.filesystem, segment.file.path, file, position, file.size())
-            _log.warning("%s: saved the truncated bytes as %s", self._partition, path)
-
-    @property
-    def _can_skip_offsets(self) -> bool:
-        """False if missing records could be a transaction marker, or state that a coordinator needs."""
-        has_open_transaction = any(state.current_txn_first_offset is not None for state in self._producers)
-        return not has_open_transaction and not self._partition.topic.startswith("__")
-
-    def _skip_lost_end(self, end_offset: int) -> None:
-        """Extend a log whose end is missing, as in an incomplete copy, so that no offset is reused."""
-        active = self._segments[-1]
-        problem = f"{self._partition} ends at offset {active.next_offset}, below its recovery point {end_offset}"
-        if not self._can_skip_offsets or not active.can_hold(end_offset - 1):
-            raise self._corrupt(problem)
-        filler = empty_batch(active.next_offset, end_offset - 1, self._epochs.latest_epoch)
-        active.trim()
-        active.file.get().append(filler)
-        active.note_batch(len(filler), end_offset - 1, NO_TIMESTAMP_MS, beyond_limit=True)
-        self._sync([active], is_on_disk=False)
-        message = f"{problem}: the records in between are lost, and their offsets are skipped"
-        self._context.health.report(Problem("data-loss", self._partition, message), _log)
-
-    def _corrupt(self, problem: str) -> CorruptLog:
-        return mark_corrupt(self._context.filesystem, self._directory, problem)
 
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
         """Sync the recovered segments: a killed process may have left them only in the page cache.
@@ -552,102 +514,3 @@ def _end_above_index(segment: Segment) -> int:
     if len(segment.offset_index):
         segment.next_offset = max(segment.next_offset, segment.offset_index.last_offset + 1)
     return segment.next_offset
-
-
-def recover_segment(
-    segment: Segment, producers: ProducerStates, epochs: LeaderEpochs, *, stores_indexes: bool = True
-) -> int:
-    """Replay a segment that has another copy, truncating it at the first invalid batch as Kafka does.
-
-    Returns the number of bytes truncated.
-    """
-    size_bytes = segment.size_bytes
-    replay_segment(segment, producers, epochs, None)
-    removed = size_bytes - segment.size_bytes
-    if stores_indexes or removed:
-        segment.store_indexes()
-    if removed:
-        segment.trim()
-    return removed
-
-
-def replay_segment(
-    segment: Segment,
-    producers: ProducerStates,
-    epochs: LeaderEpochs,
-    following: int | None,
-    resume: ResumePoint | None = None,
-) -> None:
-    """Rebuild indexes, producer state and leader epochs in memory. `segment` ends before the first invalid batch.
-
-    With the `following` segment's base offset, batches that are out of order are invalid too. Those before `resume`
-    are not read.
-    """
-    size_bytes = segment.size_bytes
-    file = segment.file.get()
-    segment.reset()
-    segment.txn_index.clear()
-    if resume is not None:
-        resume.restore(segment, producers)
-    try:
-        for span in walk_batches(file, segment.size_bytes, size_bytes):
-            if following is not None:
-                _check_frame(segment, span, following)
-            batch = _check_batch(segment, span, file.pread(span.size_bytes, span.position))
-            if batch is not None:
-                if batch.partition_leader_epoch > epochs.latest_epoch:
-                    epochs.replay(batch.partition_leader_epoch, batch.base_offset)
-                _apply_batch(producers, segment, batch)
-            segment.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
-    except (KafkaError, ValueError) as error:
-        _log.warning("%s%s: %s", segment.path, LOG_SUFFIX, error)
-    with suppress(ValueError):  # decreasing offsets, on which Kafka's startup fails here
-        segment.end_time_index()
-    segment.forget_tail()
-
-
-def _check_frame(segment: Segment, span: BatchSpan, following: int) -> None:
-    """Raise `InvalidRecord` for a corrupt base offset or magic, which the checksum misses."""
-    if span.magic > CURRENT_MAGIC:
-        raise InvalidRecord(f"the batch at position {span.position} has unknown magic {span.magic}")
-    if span.last_offset >= following:
-        raise InvalidRecord(f"the batch at position {span.position} overlaps segment {following}")
-    if span.base_offset == segment.next_offset:
-        return
-    scanner = SegmentScanner(segment.file.get(), segment.base_offset, following)
-    if scanner.intact_at(span.position, segment.next_offset) is None:
-        raise InvalidRecord(
-            f"the batch at position {span.position} has base offset {span.base_offset} (expected {segment.next_offset})"
-        )
-
-
-def _check_batch(segment: Segment, span: BatchSpan, data: bytes) -> RecordBatch | None:
-    """Return the view of a v2 batch, None for an older one. Raises `CorruptMessage`, `InvalidRecord`."""
-    if not segment.can_hold(span.last_offset):
-        raise InvalidRecord(f"offset {span.last_offset} is outside the range of segment {segment.base_offset}")
-    if span.magic < CURRENT_MAGIC:
-        if not LegacyBatch(data).is_crc_valid():
-            raise CorruptMessage(f"the message at position {span.position} fails its checksum")
-        return None
-    if span.size_bytes < HEADER_BYTES:
-        raise CorruptMessage(f"the batch at position {span.position} is too short: {span.size_bytes} bytes")
-    batch = RecordBatch(data)
-    if not batch.is_crc_valid():
-        raise CorruptMessage(f"the batch at position {span.position} fails its checksum")
-    return batch
-
-
-def _apply_batch(producers: ProducerStates, segment: Segment | None, batch: RecordBatch) -> None:
-    if not batch.has_producer_id:
-        return
-    metadata = BatchMetadata(
-        batch.producer_id,
-        batch.producer_epoch,
-        batch.base_sequence,
-        batch.base_offset,
-        batch.last_offset,
-        batch.max_timestamp,
-        batch.is_transactional,
-    )
-    marker = marker_of(batch) if batch.is_control else None
-    apply_batch(producers, segment, metadata, marker, is_control=batch.is_control)

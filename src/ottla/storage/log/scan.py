@@ -57,6 +57,10 @@ class Invalid(NamedTuple):
     shape: Shape
 
     @property
+    def description(self) -> str:
+        return f"byte {self.position}: {self.shape.value} (corruption at offset {self.first_offset})"
+
+    @property
     def is_complete_batch(self) -> bool:
         """True if a batch was written here in full, which an interrupted write does not explain."""
         return self.shape in (Shape.CHECKSUM, Shape.FRAME)

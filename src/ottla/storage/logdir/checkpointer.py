@@ -14,8 +14,8 @@ from typing import NamedTuple
 from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.log.context import LogContext
 from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.retries import Retries
 
 _log = logging.getLogger(__name__)
 
@@ -33,13 +33,13 @@ class Checkpoint(NamedTuple):
 class Checkpointer:
     """Keeps the checkpoint files of all directories up to date."""
 
-    __slots__ = ("_background", "_collect", "_context", "_is_requested", "_is_running", "_written")
+    __slots__ = ("_background", "_collect", "_is_requested", "_is_running", "_retries", "_written")
 
     def __init__(
-        self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks, context: LogContext
+        self, collect: Callable[[], Sequence[Checkpoint]], background: BackgroundTasks, retries: Retries
     ) -> None:
         self._collect = collect
-        self._context = context
+        self._retries = retries
         self._background = background
         self._written: dict[tuple[str, str], Checkpoint] = {}
         self._is_running = False
@@ -72,11 +72,11 @@ class Checkpointer:
         self._is_running = False
         if error is None:
             self._mark_written(changed)
-            self._context.health.resolve("checkpoint", "offsets")
+            self._retries.health.resolve("checkpoint", "offsets")
         else:
             self._written.clear()
             problem = Problem("checkpoint", "offsets", f"checkpoints cannot be written: {error}")
-            self._context.retries.report(problem, _log, self.write_soon)
+            self._retries.report(problem, _log, self.write_soon)
         if self._is_requested:
             self._is_requested = False
             self.write_soon()

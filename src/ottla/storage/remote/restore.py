@@ -15,7 +15,8 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import LEADER_EPOCHS, recover_segment
+from ottla.storage.log.recovery import LEADER_EPOCHS
+from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from ottla.storage.remote.checkpoint import CorruptLog, encode_checkpoint, load_checkpoint
 from ottla.storage.remote.sealed import SealedSegment, open_downloaded

@@ -20,7 +20,7 @@ from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.kraft.recovery_point import FILE_NAME as METADATA_RECOVERY_POINT
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CORRUPT_MARKER, clear_marker
+from ottla.storage.log.corruption import clear_marker, read_marked_offset, write_marker
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, load_log
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
@@ -69,13 +69,14 @@ def repair_partition(
             clear_marker(filesystem, path)
             _rebuild(filesystem, partition, path, found)
         return found
+    durable_offset = max(durable_offset, read_marked_offset(filesystem, path))
     gaps = find_gaps(filesystem, path, durable_offset, was_clean=was_clean)
     edits = plan_edits(gaps)
     others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
     if is_dry_run or not (edits or others):
         return [*(edit.finding() for edit in edits), *others]
     filesystem.remove(f"{path}/{RESUME_POINTS}")
-    filesystem.replace(f"{path}/{CORRUPT_MARKER}", b"")
+    write_marker(filesystem, path, durable_offset)
     if gaps:
         _remove_snapshots(filesystem, path)
     lost = [*apply_edits(filesystem, edits), *repair_jafka_segments(filesystem, path)]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gzip
 from collections.abc import Iterator
 from contextlib import closing
+from typing import Final
 
 from ottla.errors import KafkaStorageError
 from ottla.records.jafka import CODEC_BITS, ENTRY_BYTES, GZIP, SIZE_BYTES, build_set
@@ -20,7 +21,7 @@ from ottla.storage.jafka.segment import find_starts, segment_path
 from ottla.storage.log.corruption import save_removed
 from ottla.storage.tools.verify import Finding
 
-_ATTRIBUTES_AT = SIZE_BYTES + 1
+_ATTRIBUTES_AT: Final = SIZE_BYTES + 1
 
 
 def repair_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Finding]:

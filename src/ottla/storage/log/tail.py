@@ -1,0 +1,89 @@
+"""Decides whether recovery may cut off the end of a log, or has found corruption. See docs/design/storage.md."""
+
+from __future__ import annotations
+
+import logging
+
+from ottla.health import Problem
+from ottla.model import NO_TIMESTAMP_MS, TopicPartition
+from ottla.records.builder import empty_batch
+from ottla.storage.log.context import LogContext
+from ottla.storage.log.corruption import CorruptLog, mark_corrupt, save_removed
+from ottla.storage.log.producer_state import ProducerStates
+from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, Shape
+from ottla.storage.log.segment import (
+    Segment,
+)
+
+_log = logging.getLogger(__name__)
+
+
+class TailPolicy:
+    """Judges one log. `producers` is its state at the place in question. All methods raise `OSError`."""
+
+    def __init__(
+        self,
+        context: LogContext,
+        partition: TopicPartition,
+        directory: str,
+        producers: ProducerStates,
+        durable_offset: int,
+        *,
+        may_have_holes: bool,
+    ) -> None:
+        self._context = context
+        self._partition = partition
+        self._directory = directory
+        self._producers = producers
+        self._durable_offset = durable_offset
+        self._may_have_holes = may_have_holes
+
+    def prepare_truncation(self, segment: Segment, later: list[Segment]) -> Invalid:
+        """Raise `CorruptLog` unless everything after the valid part of `segment` may be removed.
+
+        Saves those bytes unless they are just an interrupted write.
+        """
+        scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
+        invalid = scanner.invalid_at(segment.size_bytes, segment.next_offset)
+        has_batches = invalid.is_complete_batch or invalid.end < scanner.size_bytes or bool(later)
+        was_durable = segment.next_offset < self._durable_offset
+        if was_durable:
+            is_allowed = invalid.shape is Shape.INCOMPLETE and not later and self._can_skip_offsets
+        else:
+            is_allowed = self._may_have_holes or not has_batches
+        if not is_allowed:
+            raise self.corrupt(f"{segment.file.path}, {invalid.description}")
+        if has_batches or was_durable:
+            self._save(segment, invalid.position)
+            for one in later:
+                self._save(one, 0)
+        return invalid
+
+    def _save(self, segment: Segment, position: int) -> None:
+        file = segment.file.get()
+        if position < file.size():
+            path = save_removed(self._context.filesystem, segment.file.path, file, position, file.size())
+            _log.warning("%s: saved the truncated bytes as %s", self._partition, path)
+
+    @property
+    def _can_skip_offsets(self) -> bool:
+        """False if missing records could be a transaction marker, or state that a coordinator needs."""
+        has_open_transaction = any(state.current_txn_first_offset is not None for state in self._producers)
+        return not has_open_transaction and not self._partition.topic.startswith("__")
+
+    def skip_lost_end(self, active: Segment, leader_epoch: int) -> None:
+        """Extend a log whose end is missing, as in an incomplete copy, so that no offset is reused."""
+        end_offset = self._durable_offset
+        problem = f"{self._partition} ends at offset {active.next_offset}, below its recovery point {end_offset}"
+        if not self._can_skip_offsets or not active.can_hold(end_offset - 1):
+            raise self.corrupt(problem)
+        filler = empty_batch(active.next_offset, end_offset - 1, leader_epoch)
+        active.trim()
+        active.file.get().append(filler)
+        active.note_batch(len(filler), end_offset - 1, NO_TIMESTAMP_MS, beyond_limit=True)
+        message = f"{problem}: the records in between are lost, and their offsets are skipped"
+        self._context.health.report(Problem("data-loss", self._partition, message), _log)
+
+    def corrupt(self, problem: str) -> CorruptLog:
+        """Mark the log as corrupt, and return the error to raise."""
+        return mark_corrupt(self._context.filesystem, self._directory, problem, self._durable_offset)
