@@ -1,5 +1,6 @@
 """Recovery tells a torn tail from corruption, and a repair loses only what is corrupt."""
 
+import gzip
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -9,6 +10,7 @@ import pytest
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
 from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
+from ottla.records.jafka import GZIP, build_set
 from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from tests.storage.disks import SimulatedPartition
@@ -263,3 +265,26 @@ def test_compaction_during_a_scrub_is_no_corruption(monkeypatch, caplog):
     for _ in range(10):
         log.advance(30)
     assert (len(log.read_committed()), caplog.text) == (5, "")
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 5])
+def test_a_shortened_jafka_log_reuses_no_offset(kept_bytes):
+    log = filled(ottla_format="jafka")
+    log.stop()
+    ((path, data),) = log.files(".jafka").items()
+    log.disk.open(path).truncate(len(data) // 2 + kept_bytes)
+    check_starts_offline(log)
+    assert "4 placeholder" in log.repair()
+    assert log.append(b"new") == len(VALUES)
+
+
+def test_a_corrupt_compressed_jafka_message_keeps_its_record_count():
+    log = SimulatedPartition(ottla_format="jafka")
+    message = bytearray(build_set([gzip.compress(build_set(b"%d" % (number % 9) for number in range(100)))]))
+    message[5] = GZIP
+    log.logs.of_topic(TP).append(bytes(message), 1, 100)
+    log.append(b"last")
+    log.stop()
+    log.flip(*log.files(".jafka"), 30)
+    assert "100 placeholder" in log.repair()
+    assert log.read_committed()[100] == b"last"

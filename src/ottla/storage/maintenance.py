@@ -147,6 +147,8 @@ class LogMaintenance:
     def stop(self) -> None:
         """Start no more tasks."""
         self._logs.cancel_deferred()
+        if self._scrubber is not None:
+            self._scrubber.stop()
         if self._scheduler is not None:
             self._scheduler.stop()
 

@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
-from ottla.clock import Timers
+from ottla.clock import Timer, Timers
 from ottla.health import Problem
 from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
@@ -78,6 +78,7 @@ class Scrubber:
         self._context = context
         self._background = background
         self._timers = timers
+        self._timer: Timer | None = None
         self._bytes_per_second = bytes_per_second
         self._is_running = False
         self._directories: deque[str] = deque()
@@ -92,6 +93,10 @@ class Scrubber:
             self._directories.rotate(self._context.clock.wall_ms() % len(directories))  # restarts cut passes short
             if not self._is_running:
                 self._step()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
     def _step(self) -> None:
         self._is_running = bool(self._directories or self._segments) and not self._background.is_stopping
@@ -139,7 +144,10 @@ class Scrubber:
             if problem is not None:
                 self._context.retries.report(problem, _log, partial(self._check_again, cursor), RECHECK_SECONDS)
         self._results.clear()
-        self._timers.call_at(self._context.clock.monotonic() + self._cost / self._bytes_per_second, self._step)
+        if not self._background.is_stopping:
+            self._timer = self._timers.call_at(
+                self._context.clock.monotonic() + self._cost / self._bytes_per_second, self._step
+            )
 
     def _check_again(self, cursor: _SegmentCursor) -> None:
         """Return to a reported place, so that the problem ends when the segment is deleted or can be read."""

@@ -48,11 +48,7 @@ class Positions:
 
     def _read(self) -> None:
         data = self._file.get().pread(self._file.get().size(), 0)
-        for start in range(0, len(data) - ENTRY_BYTES + 1, ENTRY_BYTES):
-            entry = data[start : start + ENTRY_BYTES]
-            found = Flushed(*_FIELDS.unpack_from(entry))
-            if entry != encode_entry(found) or (self and found.position <= self.last.position):
-                break
+        for found in _decode_entries(data):
             self._remember(found)
         if len(self) * ENTRY_BYTES < len(data):
             self._truncate()
@@ -144,6 +140,24 @@ class Positions:
 
     def close(self) -> None:
         self._file.retire()
+
+
+def indexed_end(filesystem: FileSystem, directory: str) -> int:
+    """Return the highest position in a log's index without changing the file, or 0. Raises `OSError`."""
+    path = f"{directory}/{POSITIONS_NAME}"
+    data = filesystem.read(path) if filesystem.exists(path) else b""
+    return max((entry.position for entry in _decode_entries(data)), default=0)
+
+
+def _decode_entries(data: bytes) -> Iterator[Flushed]:
+    """Yield the entries before the first that is corrupt or out of order."""
+    position = -1
+    for start in range(0, len(data) - ENTRY_BYTES + 1, ENTRY_BYTES):
+        found = Flushed(*_FIELDS.unpack_from(data, start))
+        if data[start : start + ENTRY_BYTES] != encode_entry(found) or found.position <= position:
+            return
+        position = found.position
+        yield found
 
 
 def encode_entry(entry: Flushed) -> bytes:

@@ -110,6 +110,9 @@ class JafkaTopicLog(JafkaLog):
             raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
             self._positions.begin_at(self._find_start(first))
+        if last.end < self._positions.last.position and (self._context.syncs_appends or not self._may_have_holes):
+            problem = f"{last.path} ends at position {last.end} (expected at least {self._positions.last.position})"
+            raise mark_corrupt(self._context.filesystem, self._directory, problem)
         self._positions.cut(last.end if self._is_clean else self._check_indexed(last))
         if self._needs_sync:
             self._sync_directory()

@@ -221,12 +221,21 @@ def follows(batch: BatchMetadata, before: BatchMetadata) -> bool:
 class ProducerStates:
     """All producers of one log."""
 
-    __slots__ = ("_oldest_active_ms", "_open_txns", "_producers", "_unstable_txns", "append_time_ms", "expiration_ms")
+    __slots__ = (
+        "_oldest_active_ms",
+        "_open_txns",
+        "_producers",
+        "_recovered_ms",
+        "_unstable_txns",
+        "append_time_ms",
+        "expiration_ms",
+    )
 
     def __init__(self, expiration_ms: int) -> None:
         self.expiration_ms = expiration_ms
         self.append_time_ms = NO_TIMESTAMP_MS
         """The broker's time for the batches that are applied next."""
+        self._recovered_ms: int | None = None
         self._producers: dict[int, ProducerState] = {}
         self._oldest_active_ms = _NO_OLDEST_MS
         """No producer's `active_ms` is lower, so that `expire` can usually skip its scan."""
@@ -359,14 +368,14 @@ class ProducerStates:
         self._unstable_txns.clear()
 
     def begin_recovery(self, now_ms: int) -> None:
-        """Keep the producers that are loaded or replayed next long enough to retry. Append times are not stored."""
-        self.append_time_ms = now_ms - max(self.expiration_ms - RECOVERY_GRACE_MS, 0)
+        """Suspend expiration for long enough that producers can retry. Their append times were not stored."""
+        self._recovered_ms = now_ms
 
     def load(self, states: Iterable[ProducerState], now_ms: int) -> None:
         """Replace the state with a snapshot's, skipping expired producers."""
         self.clear()
         for state in states:
-            state.active_ms = max(state.last_timestamp_ms, self.append_time_ms)
+            state.active_ms = state.last_timestamp_ms
             if self._is_expired(state, now_ms):
                 continue
             self._producers[state.producer_id] = state
@@ -376,6 +385,8 @@ class ProducerStates:
         self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
 
     def _is_expired(self, state: ProducerState, now_ms: int) -> bool:
+        if self._recovered_ms is not None and now_ms - self._recovered_ms < min(self.expiration_ms, RECOVERY_GRACE_MS):
+            return False
         return state.current_txn_first_offset is None and now_ms - state.active_ms >= self.expiration_ms
 
     def _note_activity(self, batch: BatchMetadata) -> ProducerState:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gzip
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import pairwise
 from typing import Final
 
 from ottla.errors import KafkaStorageError
@@ -17,7 +18,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import File, FileSystem
 from ottla.storage.jafka.index import Positions
 from ottla.storage.jafka.scan import InvalidRange, invalid_ranges, walk_valid
-from ottla.storage.jafka.segment import find_starts, segment_path
+from ottla.storage.jafka.segment import READ_BYTES, find_starts, segment_path
 from ottla.storage.log.corruption import save_removed
 from ottla.storage.tools.verify import Finding
 
@@ -28,9 +29,11 @@ def repair_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Fi
     """Repair every segment and yield what was lost. Raises `KafkaStorageError`, `OSError`."""
     starts = find_starts(filesystem, directory)
     with closing(Positions(filesystem, OpenFiles(filesystem), directory)) as positions:
-        for start in starts:
+        for start, following in pairwise([*starts, positions.last.position if positions else 0]):
             path = segment_path(directory, start)
             with closing(filesystem.open(path)) as file:
+                while (missing := following - start - file.size()) > 0:  # treat missing bytes as corrupt ones
+                    file.append(b"\xff" * min(missing, READ_BYTES))
                 for invalid in invalid_ranges(file):
                     is_tail = start == starts[-1] and invalid.end == file.size() and not invalid.is_one_message
                     saved = save_removed(filesystem, path, file, invalid.position, invalid.end)

@@ -15,6 +15,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.control import ControlType, marker_of
 from ottla.storage.fs.file_names import file_offsets, is_log_file
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.jafka.index import indexed_end
 from ottla.storage.jafka.scan import invalid_ranges
 from ottla.storage.jafka.segment import find_starts, segment_path
 from ottla.storage.log.index import CorruptIndex, OffsetIndex, TimeIndex
@@ -177,3 +178,5 @@ def _check_jafka_segments(filesystem: FileSystem, directory: str) -> Iterator[Fi
                 is_incomplete = invalid.end == size_bytes and not invalid.is_one_message
                 problem = "incomplete message" if is_incomplete else "corrupt message"
                 yield Finding(path, f"byte {invalid.position}: {problem}", invalid.end - invalid.position)
+    if starts and expected < (end := indexed_end(filesystem, directory)):
+        yield Finding(segment_path(directory, starts[-1]), f"ends at position {expected} (expected at least {end})")
