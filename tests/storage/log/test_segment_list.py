@@ -48,8 +48,6 @@ def test_what_is_replaced_is_closed_and_forgotten(tmp_path: Path) -> None:
     assert found.all == [third, active]
     assert [segment.base_offset for segment in found.holding(0)] == [4, 6]
     assert not first.file.is_open
-    assert found.drop_active() is active
-    assert found.active is third
 
 
 def _everything() -> ReadLimit:

@@ -79,11 +79,6 @@ class SegmentList:
         self.all.append(segment)
         self._bases.append(segment.base_offset)
 
-    def drop_active(self) -> Segment:
-        """Remove the active segment; its predecessor becomes active."""
-        self._bases.pop()
-        return self._retire(self.all.pop())
-
     def replace(self, old: Sequence[Segment], new: Sequence[Segment]) -> None:
         """Replace consecutive segments with `new`, which may be empty."""
         first = self.all.index(old[0])
