@@ -38,7 +38,7 @@ LOOP_LAG: Final = Family("ottla_event_loop_lag_seconds", "Delay of a timer that 
 DISK_SIZE: Final = Family("ottla_disk_size_bytes", "Size of a log directory's volume.", ("directory",))
 DISK_FREE: Final = Family("ottla_disk_free_bytes", "Usable space on a log directory's volume.", ("directory",))
 STORAGE: Final[dict[StorageOperation, Family]] = {
-    "flush": Family("ottla_flush_duration_seconds", "Duration of a partition's fsync."),
+    "flush": Family("ottla_flush_duration_seconds", "Duration of an fsync of a partition or the journal."),
     "commit": Family("ottla_cluster_commit_duration_seconds", "Duration of a database commit, with retries."),
     "upload": Family("ottla_cluster_upload_duration_seconds", "Duration of an upload to the object store."),
 }
