@@ -124,14 +124,14 @@ class PgBouncer(Service):
 
     user = Postgres.user
 
-    def __init__(self, postgres, mode):
+    def __init__(self, postgres, mode, role="ottla"):
         super().__init__()
         (self.port,) = free_ports(1)
-        self._target_port, self._mode = postgres.port, mode
+        self._target_port, self._mode, self._role = postgres.port, mode, role
 
     def start(self):
         (self.directory / "pgbouncer.ini").write_text(
-            f"[databases]\n* = host=127.0.0.1 port={self._target_port} user=ottla\n"
+            f"[databases]\n* = host=127.0.0.1 port={self._target_port} user={self._role}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
             f"auth_type = any\npool_mode = {self._mode}\n"
         )

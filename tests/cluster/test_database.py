@@ -11,7 +11,8 @@ from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.services import open_services
 from tests.cluster.proxy import Proxy
-from tests.cluster.services import PgBouncer
+from tests.cluster.services import PgBouncer, Postgres
+from tests.cluster.tools.harness import contents, fill, serve
 from tests.support.ports import find_free_port
 
 
@@ -73,6 +74,22 @@ def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
         run(database_url.replace("@", f"@127.0.0.1:{find_free_port()},127.0.0.1:{first.port},"), scenario)
 
 
+def test_a_primary_whose_standby_was_promoted_is_left_for_good():
+    async def scenario(database):
+        session = database.session()
+        with pytest.raises(DatabaseError, match="no response"):
+            await query(session, "create table public.waits_for_the_standby ()", timeout=0.2)
+        assert await query(session, "select inet_server_port()") == new.port
+        new.stop()
+        with pytest.raises(DatabaseError, match="former primary"):
+            await query(database.session())
+
+    with Postgres() as old, Postgres(primary=old) as new:
+        old.require_standby()
+        new.promote()
+        run(f"postgresql://ottla@127.0.0.1:{old.port},127.0.0.1:{new.port}/postgres", scenario)
+
+
 def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, database_url, monkeypatch):
     monkeypatch.setattr("ottla.cluster.database.IDLE_SECONDS", 0)
     monkeypatch.setattr("ottla.cluster.database.PING_SECONDS", 0.1)
@@ -100,9 +117,13 @@ def test_a_stall_during_a_query_is_a_database_error(database_url):
 
 
 def test_commits_are_synchronous_behind_a_session_pooler(postgres, database_url, tmp_path):
-    postgres.sql(f"alter database {database_url.rpartition('/')[2]} set synchronous_commit = off")
-    with PgBouncer(postgres, "session") as pooler:
-        assert asyncio.run(open_services(pooler.route(database_url), tmp_path.as_uri())).state == "active"
+    role = database_url.rpartition("/")[2]  # without special rights, as on a managed service
+    postgres.sql(f"create user {role}; alter database {role} owner to {role}")
+    postgres.sql(f"alter user {role} set synchronous_commit = off")
+    with PgBouncer(postgres, "session", role) as pooler:
+        settings = {"ottla.cluster.database": pooler.route(database_url), "ottla.cluster.store": tmp_path.as_uri()}
+        serve(tmp_path / "cache", fill, settings)
+        assert len(serve(tmp_path / "cache", contents, settings)) == 6
         assert show(pooler.route(database_url), "synchronous_commit") == "on"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final, TypeAlias
 from uuid import uuid4
 
@@ -36,6 +37,11 @@ _SETTINGS: Final = {
 }
 _SET_UP: Final = "".join(f"set {name} = '{value}';" for name, value in _SETTINGS.items())
 """Statements, because a pooler rejects or silently drops startup parameters."""
+_UNAVAILABLE_FUNCTION: Final = (
+    asyncpg.FeatureNotSupportedError,
+    asyncpg.SyntaxOrAccessError,
+    asyncpg.ObjectNotInPrerequisiteStateError,
+)
 _IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
 
 
@@ -45,10 +51,18 @@ class Connector:
     def __init__(self, url: DatabaseUrl) -> None:
         self.current_host = 0
         self._url = url
+        self._is_suspect = False
+        self._timeline = ""
+
+    def suspect_host(self) -> None:
+        """Try the other hosts first. A primary whose standby was promoted accepts connections but never commits."""
+        self._is_suspect = True
 
     async def connect(self) -> Connection:
         """Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
-        untried = sorted(range(len(self._url.host_urls)), key=lambda host: host != self.current_host)
+        untried = sorted(
+            range(len(self._url.host_urls)), key=lambda host: host != self.current_host, reverse=self._is_suspect
+        )
         attempts: dict[asyncio.Task[Connection], int] = {}
         reasons: dict[int, str] = {}
         try:
@@ -64,7 +78,7 @@ class Connector:
                     except DatabaseError as error:
                         reasons[host] = str(error)
                     else:
-                        self.current_host = host
+                        self.current_host, self._is_suspect = host, False
                         return connection
         finally:
             for attempt in attempts:
@@ -95,6 +109,12 @@ class Connector:
         is_alone = len(self._url.host_urls) == 1
         if await _holds(connection, "pg_is_in_recovery()" if is_alone else _IS_READ_ONLY):
             raise DatabaseError("the server is not the primary")
+        if not is_alone:
+            with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
+                timeline = await connection.fetchval("select left(pg_walfile_name(pg_current_wal_lsn()), 8)")
+                if timeline < self._timeline:  # each promotion raises it
+                    raise DatabaseError("the server is a former primary")
+                self._timeline = timeline
 
 
 async def have_own_sessions(first: Connection, second: Connection) -> bool:

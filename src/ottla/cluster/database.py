@@ -44,8 +44,8 @@ class Database:
         """The URL without credentials and parameters."""
         self.sessions: set[Session] = set()
         """Those that have been used and not closed."""
-        self._connector = Connector(parsed)
-        self._host = self._connector.current_host
+        self.connector = Connector(parsed)
+        self._host = self.connector.current_host
 
     def session(self, *, is_background: bool = False) -> Session:
         """Return a new session, which connects on first use. No client waits for one that `is_background`."""
@@ -53,11 +53,11 @@ class Database:
 
     async def connect(self) -> Connection:
         """Open a connection for a session. Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
-        connection = await self._connector.connect()
-        if self._host != self._connector.current_host:
-            self._host = self._connector.current_host
+        connection = await self.connector.connect()
+        if self._host != self.connector.current_host:
+            self._host = self.connector.current_host
             for session in self.sessions:  # or each would wait for its own timeout
-                session.interrupt("another host has become the primary")
+                session.interrupt("moving to another host")
         return connection
 
     async def check_pooling(self) -> None:
@@ -156,7 +156,7 @@ class Session:
     @contextmanager
     def _guard(self, connection: Connection, timeout: float) -> Iterator[None]:
         self._problem = None
-        timer = asyncio.get_running_loop().call_later(timeout, self.interrupt, f"no response within {timeout:g} s")
+        timer = asyncio.get_running_loop().call_later(timeout, self._on_timeout, timeout)
         try:
             yield
             self._raise_problem()
@@ -180,6 +180,10 @@ class Session:
     def _raise_problem(self, fallback: str | None = None) -> None:
         if problem := self._problem or fallback:
             raise DatabaseError(f"{self._database.name}: {problem}") from None
+
+    def _on_timeout(self, timeout: float) -> None:
+        self._database.connector.suspect_host()
+        self.interrupt(f"no response within {timeout:g} s")
 
     def _on_warning(self, connection: Connection, message: asyncpg.PostgresLogMessage) -> None:
         if connection is self._connection:

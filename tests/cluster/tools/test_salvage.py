@@ -117,3 +117,24 @@ def test_transactions_that_are_open_at_a_gap_are_aborted(tmp_path, tool, objects
     objects("wal")[0].unlink()
     assert ranges(tool("accept-loss", "--yes")) == [(2, 2), (0, 1), (1, 3)]
     assert serve(tmp_path / "cache", read_committed, cluster_settings) == [3, 99]
+
+
+def test_coordinators_load_logs_that_have_lost_rows(tmp_path, tool, sql, cluster_settings):
+    async def commit_offsets(room):
+        await find_coordinators(room)
+        producer = await retrying(WireProducer(room, KIP_98).init)
+        for offset in (1, 2):
+            await retrying(producer.send_offset, offset)
+            await retrying(producer.end, True)
+        return await retrying(producer.stable_offset)
+
+    serve(tmp_path / "source", abort_then_commit, SMALL_COORDINATORS)
+    tool("import", tmp_path / "source")
+    serve(tmp_path / "cache", commit_offsets, cluster_settings)
+    sql("delete from segment where base_offset = 3; delete from wal where seq <= 3")
+
+    damaged = {one["partition"] for one in tool("accept-loss", "--yes")["losses"]}
+
+    assert damaged == {"t-0", "__consumer_offsets-0", "__transaction_state-0"}
+    assert not tool("check", "--deep")["findings"]
+    assert serve(tmp_path / "cache", commit_offsets, cluster_settings) == 2

@@ -123,9 +123,9 @@ class Monitor:
 
     async def _cache_fault(self) -> str | None:
         try:
-            await asyncio.to_thread(self._probe_cache)
+            await asyncio.wait_for(asyncio.to_thread(self._probe_cache), PROBE_SECONDS)
         except OSError as error:
-            return f"cannot write to the cache: {error}"
+            return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None
 
     def _note(self, kind: str, fault: str | None) -> None:
