@@ -15,7 +15,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.recovery import recover_segment
+from ottla.storage.log.replay import recover_segment
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.txn_index import decode_aborted
 from ottla.storage.remote.checkpoint import CorruptLog, encode_checkpoint, load_checkpoint
