@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 import signal
 import time
 from collections.abc import Iterator
@@ -107,22 +106,16 @@ class Measurement:
             yield "tail_gets", used["gets"]
 
     def _takeovers(self) -> Results:
-        brokers, peak_mb = self._brokers, self._peak_mb(*NODES)
+        brokers, peak_mb = self._brokers, self._brokers.peak_mb(*NODES)
         yield "handover", loads.takeover_seconds(brokers, "p1000", 3, signal.SIGTERM)
         brokers.start(3)
         brokers.wait_until_balanced("p1000")
         brokers.write_to_each("p1000", set(range(1000)))
-        peak_mb = max(peak_mb, self._peak_mb(2))
+        peak_mb = max(peak_mb, brokers.peak_mb(2))
         yield "failover", loads.takeover_seconds(brokers, "p1000", 2, signal.SIGKILL)
-        yield "memory", max(peak_mb, self._peak_mb(1, 3))
+        yield "memory", max(peak_mb, brokers.peak_mb(1, 3))
         if self._services:
             yield "connections", self._services.connections() / 2
-
-    def _peak_mb(self, *nodes: int) -> float:
-        status = "".join(
-            Path(f"/proc/{self._brokers.processes[node].process.pid}/status").read_text() for node in nodes
-        )
-        return max(map(int, re.findall(r"VmHWM:\s*(\d+)", status))) / 1024
 
 
 def measure(services: Services | None, seconds: float, megabytes: int) -> tables.Figures:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -54,6 +55,10 @@ class Brokers(ExitStack):
 
     def cpu_seconds(self) -> float:
         return sum(server.cpu_seconds() - server.jit_seconds() for server in self.processes.values())
+
+    def peak_mb(self, *nodes: int) -> float:
+        status = "".join(Path(f"/proc/{self.processes[node].process.pid}/status").read_text() for node in nodes)
+        return max(map(int, re.findall(r"VmHWM:\s*(\d+)", status))) / 1024
 
     def create_topic(self, name: str, partitions: int) -> dict[int, list[int]]:
         """Create a topic, write a record to each partition, and return the partitions by leader."""

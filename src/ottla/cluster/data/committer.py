@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Final
 
 from ottla.cluster.data.inline_budget import InlineBudget
@@ -32,6 +32,9 @@ BUSY_LINGER_SECONDS: Final = 0.025
 BURST_PARTITIONS: Final = 16
 BURST_BYTES: Final = 256 << 10
 BURST_SECONDS: Final = 0.001
+MIN_REFILL_SECONDS: Final = 0.0008
+"""Timers cannot keep a shorter wait."""
+MAX_REFILL_SECONDS: Final = 0.003
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
 
@@ -86,6 +89,7 @@ class Committer:
         self._for_store = _Queue()
         self._behind_upload = _Queue()
         """These can go inline once their object has committed, which is sooner than another upload would end."""
+        self._undecided_batches = 0
         self._urgent: set[LedPartition] = set()
         self._last_object: dict[LedPartition, asyncio.Event] = {}
         """The commit of each partition's latest uncommitted object."""
@@ -110,6 +114,7 @@ class Committer:
             self._send_to_store(partition, size_bytes + self._undecided.pop(partition))
         else:
             self._undecided.add(partition, size_bytes)
+            self._undecided_batches += batches
             self._inline_wanted.set()
 
     def forget(self, partition: LedPartition) -> None:
@@ -138,16 +143,36 @@ class Committer:
         while await self._inline_wanted.wait():
             await self._wait_for_burst()
             self._inline_wanted.clear()
+            batches, self._undecided_batches = self._undecided_batches, 0
             if chosen := self._choose_inline():
                 flush, started_at = self._take(chosen), self._loop.time()
                 await self._writer.append(flush.directory, None, flush.payload)
-                self.budget.note_commit(self._loop.time() - started_at)
+                seconds = self._loop.time() - started_at
+                self.budget.note_commit(seconds)
+                in_flight = batches + self._undecided_batches
                 self._complete(flush)
+                await self._wait_for_refill(in_flight, min(seconds / 2, MAX_REFILL_SECONDS))
+
+    async def _wait_for_refill(self, batches: int, seconds: float) -> None:
+        """Give the producers that were just acknowledged time to have as many batches in flight as before.
+
+        Otherwise a producer's five requests split into two groups, each of which waits for the other's commit.
+        """
+        if batches > 1 and seconds >= MIN_REFILL_SECONDS:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    while self._undecided_batches < batches and self._may_wait():
+                        self._inline_wanted.clear()
+                        await self._inline_wanted.wait()
+            self._inline_wanted.set()
+
+    def _may_wait(self) -> bool:
+        return self._undecided.total_bytes <= BURST_BYTES and not self._urgent
 
     async def _wait_for_burst(self) -> None:
         """Let a request for many partitions finish. Otherwise each of its time slices would get its own commit."""
         queue, count = self._undecided, 0
-        while len(queue.sizes) >= count + BURST_PARTITIONS and queue.total_bytes <= BURST_BYTES and not self._urgent:
+        while len(queue.sizes) >= count + BURST_PARTITIONS and self._may_wait():
             count = len(queue.sizes)
             await asyncio.sleep(BURST_SECONDS)
 

@@ -1,0 +1,73 @@
+"""Failover time and memory when every partition has sealed a segment each hour for a long time.
+
+python -m benchmarks.cluster.age [--partitions 1000] [--days 365]
+
+The rows are generated in the order of their hours and have no objects. Two of three brokers are killed together, so the
+survivor leads all partitions.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from benchmarks.cluster.brokers import NODES, Brokers
+from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
+from tests.cluster.services import Postgres
+from tests.support.polling import wait_until
+
+SEGMENT_BYTES: Final = 100_000
+_AGE: Final = """
+    delete from ottla.wal;
+    update ottla.partition set sealed_end = {hours};
+    insert into ottla.segment
+    select topic_id, number, hour, hour + 1, repeat('0', 65) || '/' || (1e9::bigint + hour * {partitions} + number),
+           {size}, 200, 300, stamp, stamp, stamp, '', 'crc.'
+    from generate_series(0, {hours} - 1) as hour, lateral (
+        select *, (extract(epoch from now()) + (hour - {hours}) * 3600) * 1000 as stamp from ottla.partition offset 0
+    ) as one;
+    analyze"""
+
+
+def led_bytes(brokers: Brokers, node: int) -> int:
+    with brokers.connect(node) as connection:
+        (directory,) = connection.call(DescribeLogDirsRequest(topics=None), 1).results
+    return sum(one.partition_size for topic in directory.topics for one in topic.partitions)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--partitions", type=int, default=1000)
+    parser.add_argument("--days", type=int, default=365)
+    arguments = parser.parse_args()
+    count, hours = arguments.partitions, arguments.days * 24
+    with Postgres() as postgres, TemporaryDirectory() as store, TemporaryDirectory() as folder:
+        url = postgres.create_database()
+        settings = {"ottla.cluster.database": url, "ottla.cluster.store": Path(store).as_uri()}
+        with Brokers(Path(folder), settings | {"log.retention.hours": str(2 * hours)}) as brokers:
+            brokers.start(*NODES)
+            brokers.create_topic("old", count)
+            for server in brokers.processes.values():
+                server.stop()
+            postgres.sql(_AGE.format(hours=hours, partitions=count, size=SEGMENT_BYTES), url)
+            print("table:", postgres.sql("select pg_size_pretty(pg_total_relation_size('ottla.segment'))", url))
+            brokers.start(*NODES)
+            brokers.wait_until_balanced("old")
+            brokers.write_to_each("old", set(range(count)))
+            started = time.monotonic()
+            for node in NODES[1:]:
+                brokers.processes[node].stop(signal.SIGKILL)
+            brokers.write_to_each("old", set(range(count)))
+            print(f"all partitions accept writes after {time.monotonic() - started:.1f} s")
+            wait_until(lambda: led_bytes(brokers, 1) >= count * hours * SEGMENT_BYTES, "the summaries", seconds=600)
+            print(f"all sizes are known after {time.monotonic() - started:.1f} s")
+            time.sleep(30)  # for the first retention pass and collection
+            print(f"peak memory: {brokers.peak_mb(1):.0f} MB")
+
+
+if __name__ == "__main__":
+    main()

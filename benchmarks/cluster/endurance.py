@@ -1,0 +1,75 @@
+"""The size of the tables while producers exceed the inline budget, with a backup's snapshot held for part of the time.
+
+python -m benchmarks.cluster.endurance [--minutes 20] [--budget-mib 64] [--backup 10 15]
+
+PostgreSQL has its default settings. The store is a folder, and retention keeps it small.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import time
+from pathlib import Path
+from statistics import harmonic_mean
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import asyncpg
+
+from benchmarks.cluster import loads
+from benchmarks.cluster.brokers import NODES, Brokers
+from tests.cluster.services import Postgres
+
+OVERLOAD: Final = 1.1
+_SAMPLE: Final = """select pg_database_size(current_database()), pg_current_wal_lsn() - '0/0',
+    count(*), coalesce(sum(length(inline_bytes)), 0), (select count(*) from ottla.garbage) from ottla.wal"""
+
+
+async def run(brokers: Brokers, url: str, budget: int, minutes: int, backup_minutes: range) -> None:
+    leaders = brokers.create_topic("load", 24)
+    connection, backup = await asyncpg.connect(url), await asyncpg.connect(url)
+    print(
+        "| Minute | Produced, MiB/s | PostgreSQL's log, MiB/s | Database, MiB | Live inline, MiB | `wal` rows | `garbage` rows |"
+    )
+    print("|--:" * 7 + "|")
+    started, logged_before = time.monotonic(), (await connection.fetchrow(_SAMPLE))[1]
+    for minute in range(minutes):
+        if (minute in backup_minutes) != backup.is_in_transaction():
+            await backup.execute(
+                "begin isolation level repeatable read; select 1" if minute in backup_minutes else "end"
+            )
+        rates, began = [], time.monotonic()
+        while not rates or time.monotonic() < started + 60 * (minute + 1):
+            rates.append(loads.paced_produce(brokers, "load", leaders, budget * OVERLOAD, 5))
+        size, logged, rows, live, garbage = await connection.fetchrow(_SAMPLE)
+        log_rate, logged_before = float(logged - logged_before) / (time.monotonic() - began), logged
+        sizes = " | ".join(f"{value / 2**20:,.1f}" for value in (harmonic_mean(rates), log_rate, size, live))
+        print(f"| {minute + 1} | {sizes} | {rows:,} | {garbage:,} |", flush=True)
+    await asyncio.gather(connection.close(), backup.close())
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=int, default=20)
+    parser.add_argument("--budget-mib", type=int, default=64, help="the inline budget in MiB/s")
+    parser.add_argument("--backup", type=int, nargs=2, default=(10, 15), metavar="MINUTE", help="its start and end")
+    arguments = parser.parse_args()
+    budget = arguments.budget_mib << 20
+    with Postgres(fsync=True) as postgres, TemporaryDirectory() as store, TemporaryDirectory() as folder:
+        url = postgres.create_database()
+        settings = {
+            "ottla.cluster.database": url,
+            "ottla.cluster.store": Path(store).as_uri(),
+            "ottla.cluster.inline.bytes.per.second": str(budget),
+            "ottla.cluster.delete.delay.ms": "0",
+            "log.retention.bytes": str(64 << 20),
+            "log.retention.check.interval.ms": "30000",
+        }
+        with Brokers(Path(folder), settings) as brokers:
+            brokers.start(*NODES)
+            asyncio.run(run(brokers, url, budget, arguments.minutes, range(*arguments.backup)))
+
+
+if __name__ == "__main__":
+    main()
