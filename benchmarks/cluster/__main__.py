@@ -1,6 +1,6 @@
 """Three Ottla brokers on PostgreSQL and SeaweedFS, then three Kafka brokers, all on this machine.
 
-python -m benchmarks.cluster [--seconds 4] [--megabytes 900] [--without-kafka] [--write docs/cluster.md]
+python -m benchmarks.cluster [--seconds 4] [--megabytes 900] [--without-kafka] [--write docs/performance.md]
 """
 
 from __future__ import annotations
@@ -140,8 +140,8 @@ def main() -> None:
     if not arguments.without_kafka and available(["kafka"]):
         systems["Kafka"] = measure(None, arguments.seconds, arguments.megabytes)
     sections = {
-        "benchmark": "\n\n".join([machine, tables.measurements(systems), tables.targets(systems["Ottla"])]),
-        "calculation": tables.hundred_brokers(systems["Ottla"]),
+        "cluster": "\n\n".join([machine, tables.measurements(systems), tables.targets(systems["Ottla"])]),
+        "hundred brokers": tables.hundred_brokers(systems["Ottla"]),
     }
     for mark, text in sections.items():
         print(text, end="\n\n")

@@ -29,9 +29,7 @@ _SAMPLE: Final = """select pg_database_size(current_database()), pg_current_wal_
 async def run(brokers: Brokers, url: str, budget: int, minutes: int, backup_minutes: range) -> None:
     leaders = brokers.create_topic("load", 24)
     connection, backup = await asyncpg.connect(url), await asyncpg.connect(url)
-    print(
-        "| Minute | Produced, MiB/s | PostgreSQL's log, MiB/s | Database, MiB | Live inline, MiB | `wal` rows | `garbage` rows |"
-    )
+    print("| Minute | Produced, MiB/s | Logged, MiB/s | Database, MiB | Live inline, MiB | WAL rows | Garbage rows |")
     print("|--:" * 7 + "|")
     started, logged_before = time.monotonic(), (await connection.fetchrow(_SAMPLE))[1]
     for minute in range(minutes):

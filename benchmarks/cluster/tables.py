@@ -1,4 +1,4 @@
-"""The three tables of docs/cluster.md: measurements, targets, and the calculation for 100 brokers."""
+"""Three tables: measurements, targets, and the calculation for 100 brokers."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from benchmarks.report import format_table
+from ottla.cluster.data.committer import BUSY_LINGER_SECONDS
 from ottla.config.broker_config import BrokerConfig
 
 Figures = dict[str, float]
@@ -47,13 +48,12 @@ def measurements(systems: Mapping[str, Figures]) -> str:
 
 def targets(ours: Figures) -> str:
     """Judge each target with a tolerance of 10% for noise."""
-    share = ours["bulk"] / ours["raw_put"]
-    rows = [("Bulk produce ÷ raw PUTs", "≥ 0.7", f"{share:.2f}", _verdict(0.7, share))]
+    rows = []
     for name, value, limit in (
         ("Small produce ÷ bare commit", ours["small_p50"] / ours["bare_commit"], 3),
+        ("Bytes uploaded per byte", ours["amplification"], 2),
         ("GETs for tail reads", ours["tail_gets"], 0),
         ("Commits/s, 1,000 ÷ 10 partitions", ours["commits_1000"] / ours["commits_10"], 1),
-        ("PUTs/s, 1,000 ÷ 10 partitions", ours["puts_1000"] / ours["puts_10"], 1),
         ("Handover, s", ours["handover"], 2),
         ("Failover, s", ours["failover"], 15),
         ("Memory, MB", ours["memory"], 400),
@@ -70,15 +70,23 @@ def hundred_brokers(ours: Figures) -> str:
         ("Database cores, idle", ours["idle_cores"], DATABASE_CORES),
         (busy, ours["commit_rate"] * ours["commit_cpu"] / 1000, DATABASE_CORES),
         ("Database WAL at that commit rate, MB/s", ours["small_wal_mb"], DATABASE_WAL_MB),
-        ("Database WAL at the full inline budget, MB/s", inline_mb, DATABASE_WAL_MB),
-        ("PUTs/s at 3.3 MB/s per broker", ours["puts_1000"] / 3, STORE_PUTS),
-        ("PUTs/s at 100 MB/s per broker", ours["bulk_puts"] / 10, STORE_PUTS),
+        ("PUTs/s for small batches beyond the inline budget", 1 / BUSY_LINGER_SECONDS, STORE_PUTS),
+        ("PUTs/s for large batches at 100 MB/s per broker", ours["bulk_puts"] / 10, STORE_PUTS),
     )
     rows = (
         (name, f"{one:.3g}", f"{one * BROKERS:,.1f}", f"{capacity:,}", f"{capacity / one:,.0f}" if one > 0 else "–")
         for name, one, capacity in demands
     )
-    return _table(("Resource", "One broker", f"{BROKERS} brokers", "Assumed capacity", "Brokers at capacity"), rows)
+    shared = (
+        "Database WAL at the default inline budget, MB/s",
+        "shared",
+        f"{inline_mb:.1f}",
+        f"{DATABASE_WAL_MB}",
+        "any",
+    )
+    return _table(
+        ("Resource", "One broker", f"{BROKERS} brokers", "Assumed capacity", "Brokers at capacity"), [*rows, shared]
+    )
 
 
 def _verdict(value: float, limit: float) -> str:

@@ -16,6 +16,11 @@ class Node(OttlaBroker):
     def __init__(self, folder, port, *settings):
         super().__init__(folder, *settings)
         self.address = f"127.0.0.1:{port}"
+        self.source = None
+        """A directory with another release's package, which runs instead of the installed one."""
+
+    def command(self):
+        return ["env", f"PYTHONPATH={self.source}", *super().command()] if self.source else super().command()
 
     def kill(self):
         super().kill()

@@ -127,6 +127,18 @@ async def test_producer_state_expires(cluster):
 
 
 @on_loop
+async def test_a_producer_of_old_timestamps_can_retry_after_a_failover(cluster):
+    batches = [{"timestamp_ms": 1, "producer_id": one, "producer_epoch": 0, "base_sequence": 0} for one in (1, 2)]
+    node = await cluster.start(TP)
+    for batch in batches:
+        await node.seal()
+        await node.write(b"v", **batch)
+    node = await cluster.fail_over(node)
+    await node.jobs.expire_producers()
+    assert all(node.append(b"v", **batch).is_duplicate for batch in batches)
+
+
+@on_loop
 async def test_old_data_is_read_through_a_bounded_cache(cluster):
     node = await cluster.start(TP)
     node.jobs.sealer.recent_capacity_bytes, node.log.blocks.capacity_bytes = 0, 12 << 20

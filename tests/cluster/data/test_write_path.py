@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.cluster.data import inline_budget, uploader, writer
+from ottla.cluster.data import committer, inline_budget, uploader, writer
 from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.config.broker_config import BrokerConfig
 from ottla.testing.clock import ManualClock
@@ -79,6 +79,19 @@ async def test_markers_keep_an_inline_budget_that_records_cannot_use(cluster):
     await node.write(b"record")
     await durable(node.end_transaction(1, is_commit=True))
     assert await cluster.sql("select array_agg(object_key is null order by seq) from wal") == [False, True]
+
+
+@on_loop
+async def test_requests_in_flight_do_not_stay_split_over_two_commits(cluster, monkeypatch):
+    monkeypatch.setattr(committer, "MAX_REFILL_SECONDS", 60)
+    node = await cluster.start(TP)
+    async with node.log.leadership.writer._lock:
+        first = node.append(b"0")
+        await asyncio.sleep(1)  # a slow commit, half of which the committer may wait afterwards
+        node.append(b"1")
+    await durable(first)
+    await node.write(b"2")
+    assert node.log.confirmed_seq == 2
 
 
 @on_loop

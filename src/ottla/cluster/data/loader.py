@@ -165,7 +165,13 @@ class Loader:
         context = self._resources.context
         try:
             log, rolled = open_log(
-                context, load.partition, load.directory, load.config, manifest, has_sealed_files=load.is_internal
+                context,
+                load.partition,
+                load.directory,
+                load.config,
+                manifest,
+                has_sealed_files=load.is_internal,
+                producer_expiration_ms=self._resources.settings.integer("producer.id.expiration.ms"),
             )
         except CorruptData as error:
             return error

@@ -26,6 +26,8 @@ SUMMARY_INTERVAL_MS: Final = 1000
 PACK_INTERVAL_MS: Final = 60_000
 COLLECT_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
+ORPHAN_TIME_SHARE: Final = 0.01
+"""The search lists the whole store, so it runs less often when that takes long."""
 REPORT_AFTER_SECONDS: Final = 60
 
 
@@ -48,6 +50,7 @@ class Maintenance:
         self._committer = committer
         self._pager = pager
         self._partitions = partitions
+        self._orphan_interval_ms = ORPHAN_INTERVAL_MS
         self._failures: dict[str, tuple[float, str]] = {}
         """Since when each failing job has been failing, and its last error."""
         self._session = services.database.session(is_background=True)
@@ -72,7 +75,7 @@ class Maintenance:
             "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
             "producer expiry": (self.expire_producers, lambda: expiration_ms),
             "collection": (self.collector.collect, lambda: COLLECT_INTERVAL_MS),
-            "the search for orphans": (self.collector.find_orphans, lambda: ORPHAN_INTERVAL_MS),
+            "the search for orphans": (self._find_orphans, lambda: self._orphan_interval_ms),
         }
         for name, (job, interval_ms) in jobs.items():
             tasks.spawn(self._repeat(name, job, interval_ms))
@@ -120,6 +123,12 @@ class Maintenance:
             partition.log.producers.expiration_ms = self._resources.settings.integer("producer.id.expiration.ms")
             partition.log.producers.expire(self._clock.wall_ms())
             await asyncio.sleep(0)
+
+    async def _find_orphans(self) -> None:
+        started_at = self._clock.monotonic()
+        await self.collector.find_orphans()
+        elapsed_ms = (self._clock.monotonic() - started_at) * 1000
+        self._orphan_interval_ms = max(ORPHAN_INTERVAL_MS, int(elapsed_ms / ORPHAN_TIME_SHARE))
 
     async def _repeat(self, name: str, job: Callable[[], Awaitable[None]], interval_ms: Callable[[], int]) -> None:
         """Poll, because intervals change. The first run is within `log.initial.task.delay.ms`."""

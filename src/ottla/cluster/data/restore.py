@@ -153,6 +153,7 @@ def open_log(
     manifest: Manifest,
     *,
     has_sealed_files: bool,
+    producer_expiration_ms: int = 2**62,
 ) -> tuple[PartitionLog, list[RolledSegment]]:
     """Open a manifest's downloaded files; see `restore_log`. Raises `CorruptData`, `OSError`."""
     last_runs = {stored.run.segment_base: stored.run for stored in manifest.tail}.values()
@@ -163,6 +164,6 @@ def open_log(
     sealed = manifest.segments if has_sealed_files else []
     stored = StoredLog(manifest.log_start, manifest.end_offset, sealed, manifest.checkpoint, tail)
     try:
-        return restore_log(context, partition, directory, config, stored)
+        return restore_log(context, partition, directory, config, stored, producer_expiration_ms=producer_expiration_ms)
     except CorruptLog as error:
         raise CorruptData(str(error)) from error

@@ -64,19 +64,25 @@ def cache_context(clock: Clock, filesystem: FileSystem, offload: Offload) -> Log
 
 
 def restore_log(
-    context: LogContext, partition: TopicPartition, directory: str, config: LogConfig, stored: StoredLog
+    context: LogContext,
+    partition: TopicPartition,
+    directory: str,
+    config: LogConfig,
+    stored: StoredLog,
+    *,
+    producer_expiration_ms: int,
 ) -> tuple[PartitionLog, list[RolledSegment]]:
     """Replay a downloaded tail on its checkpoint. May run on a thread; without files it does no I/O.
 
     Returns:
-        The log, whose `producers.expiration_ms` the caller sets, and its complete but unsealed segments.
+        The log and its complete but unsealed segments.
 
     Raises:
         CorruptLog: The checkpoint or a batch is invalid.
         OSError: A file cannot be read or written.
     """
     filesystem = context.filesystem
-    epochs, producers = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}"), ProducerStates(2**62)
+    epochs, producers = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}"), ProducerStates(producer_expiration_ms)
     producers.begin_recovery(context.clock.wall_ms())
     if stored.checkpoint is not None:
         load_checkpoint(stored.checkpoint, epochs, producers)

@@ -1,0 +1,93 @@
+"""A released cluster's data opens intact, and its brokers can be replaced one at a time under load."""
+
+import asyncio
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from ottla.client import sync
+from ottla.cluster.migrations import MIGRATIONS
+from ottla.cluster.services import open_services
+from ottla.cluster.tools.check import check_cluster
+from tests.cluster.brokers import Cluster
+from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
+from tests.released.snapshot import RELEASES, SETTINGS, contents, facts_of, without_new_fields
+from tests.support.polling import wait_until
+from tests.support.web import serve_with_http
+
+PREVIOUS_RELEASE = "8d2c52781de9b49b9b7800a78ee786acd1533615"
+CLUSTER_RELEASES = [release for release in RELEASES if "cluster" in facts_of(release)["stored"]]
+COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
+
+
+def findings(database_url, store_url):
+    async def check():
+        services = await open_services(database_url, store_url, create_as=None)
+        try:
+            return await check_cluster(services, lambda _: lambda _: None, is_deep=True)
+        finally:
+            services.database.close()
+
+    return asyncio.run(check()).findings
+
+
+@pytest.mark.parametrize("release", CLUSTER_RELEASES, ids=lambda path: path.name)
+def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_path):
+    subprocess.run(["tar", "xzf", release / "data.tar.gz", "-C", tmp_path], check=True)
+    subprocess.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", tmp_path / "cluster.sql", database_url], check=True)
+    recorded, store_url = facts_of(release)["stored"]["cluster"], (tmp_path / "store").as_uri()
+    services = {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+        assert without_new_fields(contents(broker, recorded), recorded) == recorded
+    assert set(postgres.sql("select name from ottla.migration", database_url).split()) == set(MIGRATIONS)
+    assert findings(database_url, store_url) == []
+
+
+@pytest.fixture
+def previous_source(tmp_path):
+    command = ["git", "-C", Path(__file__).parents[2], "archive", PREVIOUS_RELEASE, "src"]
+    archive = subprocess.run(command, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip("needs a clone with the previous release's commit")
+    subprocess.run(["tar", "x", "-C", tmp_path], input=archive.stdout, check=True)
+    return tmp_path / "src"
+
+
+def test_a_rolling_upgrade_under_load_loses_nothing(postgres, cluster_settings, previous_source, tmp_path):
+    def wait_for_writes():
+        """Wait until the current leader of every partition has sealed a segment."""
+        leaders = """select count(distinct number) from ottla.partition join ottla.segment using (topic_id, number)
+                     where object_key like '%/' || replace(lease::text, '-', '') || '/%'"""
+        wait_until(lambda: int(postgres.sql(leaders, database_url)) == NUMBERED_PARTITIONS, "writes on every leader")
+
+    def replace(node, stop, source):
+        stop()
+        node.source = source
+        node.start()
+        wait_for_writes()
+
+    database_url, store_url = cluster_settings.values()
+    cluster = Cluster(tmp_path, cluster_settings | COLLECT_AT_ONCE, "offsets.topic.num.partitions=3")
+    for node in cluster.nodes:
+        node.source = previous_source
+    first, numbers = cluster.nodes[0], Numbers()
+    with cluster, ExitStack() as cleanup:
+        with sync.Admin(cluster.address) as admin:
+            admin.create_topic(TOPIC, partitions=NUMBERED_PARTITIONS, configs={"segment.bytes": str(1 << 20)})
+        clients = [spawn(cleanup, work, cluster.addresses) for work in (numbers.write, numbers.verify)]
+        wait_for_writes()
+
+        replace(first, first.stop, None)
+        assert "applied the schema migration" in first.printed
+        replace(first, first.kill, previous_source)  # old brokers fence a new one, and one starts on the new tables
+        for node in cluster.nodes:
+            replace(node, node.stop, None)
+
+        numbers.should_stop.set()
+        for client in clients:
+            client.join()
+            assert client.exitcode == 0
+        numbers.verify(cluster.addresses)
+    assert findings(database_url, store_url) == []
