@@ -103,7 +103,7 @@ class Measurement:
             with self._metered() as used:
                 loads.read_all(self._brokers, "p10")
                 loads.read_all(self._brokers, "p1000")
-            yield "tail_gets", used["gets"]
+            yield "tail_gets", used["gets"] - used["whole_gets"]  # records are read in ranges, unlike the claim
 
     def _takeovers(self) -> Results:
         brokers, peak_mb = self._brokers, self._brokers.peak_mb(*NODES)

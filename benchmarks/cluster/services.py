@@ -76,6 +76,7 @@ class Services:
         for name, series in {
             "puts": r's3_request_total\{.*type="PUT".*\}',
             "gets": r's3_request_total\{.*type="GET".*\}',
+            "whole_gets": r's3_request_total\{.*code="200".*type="GET".*\}',
             "stored_bytes": r"s3_bucket_traffic_received_bytes_total\{.*\}",
         }.items():
             if not (values := re.findall(rf"^SeaweedFS_{series} (\S+)", text, re.MULTILINE)):

@@ -55,12 +55,14 @@ def previous_source(tmp_path):
     return tmp_path / "src"
 
 
+@pytest.mark.timeout(600)
 def test_a_rolling_upgrade_under_load_loses_nothing(postgres, cluster_settings, previous_source, tmp_path):
     def wait_for_writes():
-        """Wait until the current leader of every partition has sealed a segment."""
-        leaders = """select count(distinct number) from ottla.partition join ottla.segment using (topic_id, number)
-                     where object_key like '%/' || replace(lease::text, '-', '') || '/%'"""
-        wait_until(lambda: int(postgres.sql(leaders, database_url)) == NUMBERED_PARTITIONS, "writes on every leader")
+        """Wait until all brokers lead partitions, and have sealed a segment of each."""
+        sealed = """select count(distinct lease), count(distinct number)
+                    from ottla.partition join ottla.segment using (topic_id, number)
+                    where object_key like '%/' || replace(lease::text, '-', '') || '/%'"""
+        wait_until(lambda: postgres.sql(sealed, database_url) == f"3|{NUMBERED_PARTITIONS}", "writes on every broker")
 
     def replace(node, stop, source):
         stop()
