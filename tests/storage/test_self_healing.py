@@ -169,3 +169,31 @@ def test_only_a_few_segments_keep_their_indexes_in_memory():
         assert sum(segment.has_indexes for segment in log.manager.log(TP).segments) <= 5
         log.stop()
         log.start()
+
+
+@pytest.mark.parametrize("failing_calls", [("write",), ("write", "rename")])
+def test_a_failed_fsync_is_recorded_although_its_marker_cannot_be_written(failing_calls):
+    log = SimulatedPartition()
+    log.append(b"first")
+    log.disk.sync_fails = lambda _: True
+    log.faults.fails = lambda call, _: call in failing_calls
+    log.append(b"only in the page cache")
+    if "rename" in failing_calls:
+        log.faults.fails = None
+        log.advance(10)
+    log.kill()
+    log.start()
+    log.append(b"acknowledged")
+    log.cut_power()
+    log.start()
+    assert log.read_committed()[2] == b"acknowledged"
+
+
+def test_deleting_a_partition_removes_its_half_created_directory():
+    log, other = SimulatedPartition(), TP._replace(partition=1)
+    fill_disk(log)
+    with pytest.raises(KafkaStorageError):
+        log.manager.create(other, log.topic_id, log.config)
+    log.manager.delete(other)
+    settle(log)
+    assert not [name for name in log.disk.list("/data") if name.startswith(str(other))]

@@ -13,23 +13,48 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 from typing import Final
 
+from ottla.health import Problem
+from ottla.model import TopicPartition
 from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.retries import Retries
 
 MARK: Final = "flush-failed"
+_DISPENSABLE_FILE: Final = "leader-epoch-checkpoint"
+_RETRY_SECONDS: Final = 10.0
 _COPY_BYTES: Final = 1 << 20
 
 _log = logging.getLogger(__name__)
 
 
-def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: int) -> None:
-    """Record that data from `flushed_offset` on may not be on disk, even if later syncs succeed."""
+def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: int) -> bool:
+    """Record that data from `flushed_offset` on may not be on disk, whatever later syncs say. Returns success."""
+    mark = f"{directory}/{MARK}"
     try:
-        filesystem.write(f"{directory}/{MARK}", b"%d\n" % flushed_offset)
+        filesystem.write(mark, b"%d\n" % flushed_offset)
     except OSError as error:
-        _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
+        # A rename needs neither space nor a descriptor. A marker without an offset covers the whole log.
+        with suppress(OSError):
+            filesystem.rename(f"{directory}/{_DISPENSABLE_FILE}", mark)
+        if not filesystem.exists(mark):
+            _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
+            return False
+    return True
+
+
+def keep_marking(
+    filesystem: FileSystem, retries: Retries, partition: TopicPartition, directory: str, flushed_offset: int
+) -> None:
+    """Repeat `mark_failed_flush` until it succeeds or the partition is deleted."""
+    if mark_failed_flush(filesystem, directory, flushed_offset):
+        retries.health.resolve("fsync-marker", partition)
+    else:
+        problem = Problem("fsync-marker", partition, f"{partition}: its failed fsync is not recorded yet")
+        retry = partial(keep_marking, filesystem, retries, partition, directory, flushed_offset)
+        retries.report(problem, _log, retry, _RETRY_SECONDS)
 
 
 def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequence[tuple[int, str]]) -> None:

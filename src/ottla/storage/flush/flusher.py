@@ -20,6 +20,7 @@ from typing import Final, Protocol
 from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError
 from ottla.health import Health, Problem
+from ottla.model import TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
@@ -146,6 +147,9 @@ class Flushable(Protocol):
 
     flush_state: int
     """Owned by the flusher; stored on the log so that scheduling needs no lookup."""
+
+    @property
+    def partition(self) -> TopicPartition: ...
 
     @property
     def failure(self) -> KafkaError | None: ...
@@ -324,7 +328,7 @@ class Flusher:
         message = f"flushes wait for a file that cannot be opened: {error}"
         if is_out_of_descriptors(error):
             message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
-        self._health.report(Problem("flush", "logs", message, self._is_awaited), _log)
+        self._health.report(Problem("flush", log.partition, f"{log.partition}: {message}", self._is_awaited), _log)
         self._blocked.add(log)
         self._waiting.append(flush)
         if len(self._waiting) == 1:
@@ -333,8 +337,7 @@ class Flusher:
     def _unblock(self, log: Flushable) -> None:
         if log in self._blocked:
             self._blocked.remove(log)
-            if not self._blocked:
-                self._health.resolve("flush", "logs")
+            self._health.resolve("flush", log.partition)
 
     def _resume(self, _: BaseException | None) -> None:
         if self._pauses_left:

@@ -35,7 +35,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
+from ottla.storage.flush.failure_marker import MARK, keep_marking, rewrite_unflushed
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
@@ -227,7 +227,9 @@ class JafkaTopicLog(JafkaLog):
 
     def fail_flush(self, error: BaseException) -> None:
         if self.failure is None:
-            mark_failed_flush(self._context.filesystem, self._directory, self._synced_end)
+            keep_marking(
+                self._context.filesystem, self._context.retries, self.partition, self._directory, self._synced_end
+            )
         super().fail_flush(error)
 
     def fail(self, failure: KafkaStorageError) -> None:

@@ -32,7 +32,7 @@ from ottla.model import (
 )
 from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from ottla.records.validation import ValidatedBatch
-from ottla.storage.flush.failure_marker import mark_failed_flush
+from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.rename_lock import RenameLock
@@ -599,7 +599,9 @@ class PartitionLog:
     def fail_flush(self, error: BaseException) -> None:
         """Fail the log: after a failed fsync the kernel may have dropped the dirty pages."""
         if self.failure is None:
-            mark_failed_flush(self._context.filesystem, self.directory, self.flushed_offset)
+            keep_marking(
+                self._context.filesystem, self._context.retries, self.partition, self.directory, self.flushed_offset
+            )
         self.fail(KafkaStorageError(f"{self.partition}: flush failed: {error}"))
 
     def fail(self, failure: KafkaStorageError) -> None:

@@ -252,7 +252,7 @@ class PartitionRegistry:
         target = location.directory.discarded_path(partition, location.topic_id, suffix)
         location.is_obsolete = True
         try:
-            if location.is_created and not self._rename(path, target):
+            if (location.is_created or self._is_half_created(path)) and not self._rename(path, target):
                 if suffix != DELETE_SUFFIX or sync_metadata is None:
                     raise KafkaStorageError(f"{path} is a mount point with another topic's log; empty it")
                 sync_metadata()
@@ -262,6 +262,9 @@ class PartitionRegistry:
             raise KafkaStorageError(f"{partition} cannot be removed: {error}") from error
         self.forget(partition)
         return target
+
+    def _is_half_created(self, path: str) -> bool:
+        return self._filesystem.is_directory(path) and not self._filesystem.exists(f"{path}/{PARTITION_METADATA}")
 
     def _rename(self, path: str, target: str) -> bool:
         """Rename a partition directory. Returns False if it is a mount point."""
