@@ -303,9 +303,9 @@ def found(offsets: CommittedOffsets) -> int | None:
 def test_an_offset_in_a_transaction_counts_with_its_commit() -> None:
     offsets = CommittedOffsets()
     replay(offsets, 5, 0, producer_id=1)
-    assert (found(offsets), offsets.is_pending("g", *PARTITION), offsets.has_pending("g")) == (None, True, True)
+    assert (found(offsets), offsets.is_pending("g", *PARTITION)) == (None, True)
     assert offsets.replay_end_of_transaction(1, is_commit=True) == ["g"]
-    assert (found(offsets), offsets.is_pending("g", *PARTITION), offsets.has_pending("g")) == (5, False, False)
+    assert (found(offsets), offsets.is_pending("g", *PARTITION)) == (5, False)
 
 
 def test_an_offset_in_a_transaction_that_is_aborted_never_was() -> None:

@@ -87,10 +87,6 @@ class CommittedOffsets:
         """Return whether an open transaction has committed an offset for this partition."""
         return any(partition in groups.get(group_id, {}).get(topic, {}) for groups in self._pending.values())
 
-    def has_pending(self, group_id: str) -> bool:
-        """Return whether an open transaction has committed offsets for this group."""
-        return any(group_id in groups for groups in self._pending.values())
-
     def groups_with(self, topic: str) -> list[str]:
         """Return the groups with a committed or pending offset for `topic`."""
         tables = [self._by_group, *self._pending.values()]
