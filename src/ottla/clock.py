@@ -16,9 +16,15 @@ from mypy_extensions import mypyc_attr
 
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns
+_clock_gettime: Final = time.clock_gettime
 
 COMPACT_ABOVE: Final = 64
 """Below this many entries a heap with cancelled timers is not worth rebuilding."""
+
+
+def real_monotonic() -> float:
+    """Monotonic seconds that advance even if the application's tests freeze or mock `time.monotonic`."""
+    return _clock_gettime(time.CLOCK_MONOTONIC)
 
 
 class Clock(Protocol):

@@ -1,4 +1,4 @@
-"""A real broker inside the test process, with fault injection and a clock that can jump.
+"""A real broker for tests, with fault injection and a clock that can jump.
 
 With pytest, use the `ottla_broker` fixture. Elsewhere, `EmbeddedBroker` is a context manager:
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from ottla.testing.embedded import EmbeddedBroker
     from ottla.testing.faults.fault import Fault
     from ottla.testing.injector import FaultInjector
+    from ottla.testing.received import ReceivedRequest
     from ottla.testing.snapshot import Snapshot
     from ottla.testing.waiting import WaitTimeout
 
@@ -29,6 +30,7 @@ __all__ = [
     "Fault",
     "FaultInjector",
     "ManualClock",
+    "ReceivedRequest",
     "RunningBroker",
     "Snapshot",
     "WaitTimeout",
@@ -43,6 +45,7 @@ __getattr__ = lazy_exports(
         "Fault": "faults.fault",
         "FaultInjector": "injector",
         "ManualClock": "clock",
+        "ReceivedRequest": "received",
         "RunningBroker": "cluster",
         "Snapshot": "snapshot",
         "WaitTimeout": "waiting",

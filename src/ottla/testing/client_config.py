@@ -1,44 +1,33 @@
-"""Generated credentials, and the connection settings of each client library."""
+"""The connection settings of each client library."""
 
 from __future__ import annotations
 
-import secrets
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ottla.testing.arguments import unknown
-
-if TYPE_CHECKING:
-    from ottla.security.development import DevelopmentSetup
+from ottla.testing.options import Location
 
 _WITH_KEYWORDS: Final = ("aiokafka", "kafka-python")
 LIBRARIES: Final = ("confluent-kafka", "librdkafka", "java", "ottla", *_WITH_KEYWORDS)
 
-_PASSWORD: Final = secrets.token_hex(16)
-"""One per process, because a snapshot carries its SCRAM users to other brokers."""
 
-
-def create_credentials(directory: Path) -> DevelopmentSetup:
-    from ottla.security.development import create_setup  # imports cryptography, which is slow
-
-    return create_setup(directory, port=0, password=_PASSWORD)
-
-
-def client_config(library: str, address: str, setup: DevelopmentSetup | None) -> dict[str, Any]:
+def client_config(library: str, location: Location) -> dict[str, Any]:
     """Return the settings with which `library` connects. Raises `ValueError` if it is unknown."""
     if library not in LIBRARIES:
         raise ValueError(f"{unknown('client library', library, LIBRARIES)} (known: {', '.join(LIBRARIES)})")
+    address, login = location.address, location.login
     if library in _WITH_KEYWORDS:
-        return {"bootstrap_servers": address, **({} if setup is None else _login_keywords(setup.librdkafka))}
+        return {"bootstrap_servers": address, **({} if login is None else _login_keywords(login.librdkafka))}
     if library == "ottla":
         from ottla.client.properties import ClientProperties
 
-        return {
-            "bootstrap": address,
-            "cluster": ClientProperties(client_config("java", address, setup)).cluster_settings(),
-        }
-    login = {} if setup is None else setup.client if library == "java" else setup.librdkafka
-    return {**login, "bootstrap.servers": address}
+        properties = client_config("java", location)
+        if login is not None:  # the test's file system may be a fake one
+            del properties["ssl.truststore.location"]
+            properties["ssl.truststore.certificates"] = login.authority
+        return {"bootstrap": address, "cluster": ClientProperties(properties).cluster_settings()}
+    properties = {} if login is None else login.java if library == "java" else login.librdkafka
+    return {**properties, "bootstrap.servers": address}
 
 
 def _login_keywords(login: dict[str, str]) -> dict[str, Any]:

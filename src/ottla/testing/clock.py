@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from numbers import Real
 from typing import Final
 
 from ottla.clock import SystemClock
@@ -23,8 +25,8 @@ class ManualClock:
     __slots__ = ("_monotonic", "_wall_ms")
 
     def __init__(self, wall_ms: int | None = None, monotonic: float = 0.0) -> None:
-        self._wall_ms = float(SystemClock().wall_ms() if wall_ms is None else wall_ms)
-        self._monotonic = monotonic
+        self._wall_ms = float(SystemClock().wall_ms() if wall_ms is None else _finite("wall_ms", wall_ms))
+        self._monotonic = _finite("monotonic", monotonic)
 
     def wall_ms(self) -> int:
         """Return the time in epoch milliseconds."""
@@ -43,7 +45,7 @@ class ManualClock:
         Raises:
             ValueError: `seconds` is negative.
         """
-        if seconds < 0:
+        if _finite("seconds", seconds) < 0:
             raise ValueError(f"time does not go back: advance({seconds})")
         self._monotonic += seconds
         self._wall_ms += seconds * 1000
@@ -54,4 +56,12 @@ class ManualClock:
         Args:
             wall_ms: The new time in epoch milliseconds, which may be earlier.
         """
-        self._wall_ms = float(wall_ms)
+        self._wall_ms = _finite("wall_ms", wall_ms)
+
+
+def _finite(name: str, value: object) -> float:
+    if not isinstance(value, Real):
+        raise TypeError(f"{name} has type {type(value).__name__}; expected a number")
+    if not math.isfinite(value):
+        raise ValueError(f"{name} is {value}; expected a finite number")
+    return float(value)

@@ -5,23 +5,18 @@ from __future__ import annotations
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
-from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.client.validation import conform
 from ottla.clock import Clock
 from ottla.server import Server
-from ottla.testing.arguments import parse_config, to_properties
+from ottla.testing.arguments import to_properties, to_settings
 from ottla.testing.clock import ManualClock
+from ottla.testing.config import parse_config
 from ottla.testing.loop_thread import BrokerThread
+from ottla.testing.settings import TEST_SETTINGS
 
 __all__ = ["TEST_SETTINGS", "RunningBroker", "broker_in_thread", "running_broker"]
-
-TEST_SETTINGS: Final[Mapping[str, str]] = {
-    "listeners": "PLAINTEXT://127.0.0.1:0",
-    "ottla.flush.policy": "os",
-    "group.initial.rebalance.delay.ms": "0",
-}
-"""The defaults of every test broker: a free loopback port, and no waiting for the disk or for more group members."""
 
 
 class RunningBroker:
@@ -81,7 +76,8 @@ async def running_broker(
         ConfigError: A setting is invalid or misspelt.
         StartError: A port or directory cannot be used.
     """
-    with _properties(settings or {}) as properties:
+    conform("clock", clock, Clock | None)
+    with _properties(to_settings("settings", settings)) as properties:
         server = Server(parse_config(properties, allows_foreign=True), clock=clock)
         await server.start()
         try:
@@ -103,6 +99,7 @@ def broker_in_thread(settings: Mapping[str, object] | None = None) -> Iterator[R
     Raises:
         RuntimeError: The broker did not start. The original error is its cause.
     """
+    settings = to_settings("settings", settings)
     with closing(BrokerThread()) as thread:
         stack = AsyncExitStack()
         try:

@@ -7,10 +7,10 @@ import os
 import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 
 import click
 
@@ -19,11 +19,9 @@ from ottla.cli.common.options import examples
 from ottla.cli.common.output import say_error
 from ottla.cli.common.signals import SIGNAL_EXIT_BASE
 from ottla.config.properties import format_properties
-from ottla.config.values import ConfigError
 from ottla.errors import KafkaError
-
-if TYPE_CHECKING:
-    from ottla.testing.embedded import EmbeddedBroker
+from ottla.testing.client_config import client_config
+from ottla.testing.options import MAX_BROKERS, Location, Options
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
 FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
@@ -39,9 +37,17 @@ NOT_FOUND: Final = 127
 @click.option("-o", "--override", "overrides", multiple=True, metavar="KEY=VALUE", help="Set a broker setting.")
 @click.option("-e", "--env", "variables", multiple=True, metavar="NAME", help="Export the address under this name too.")
 @click.option("--secure", is_flag=True, help="Require TLS and SASL, with generated credentials.")
+@click.option("--brokers", type=click.IntRange(1, MAX_BROKERS), default=1, metavar="COUNT", help="The number of nodes.")
+@click.option("--kafka-version", metavar="RELEASE", help="Offer only the API versions of this Kafka, such as 2.8.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(
-    topics: Sequence[str], overrides: Sequence[str], variables: Sequence[str], secure: bool, command: Sequence[str]
+    topics: Sequence[str],
+    overrides: Sequence[str],
+    variables: Sequence[str],
+    secure: bool,
+    brokers: int,
+    kafka_version: str | None,
+    command: Sequence[str],
 ) -> None:
     """Run COMMAND with a temporary broker, and exit with its exit code.
 
@@ -51,7 +57,7 @@ def run(
     """
     from ottla.config.broker_config import parse_overrides
     from ottla.server import StartError
-    from ottla.testing.embedded import EmbeddedBroker
+    from ottla.testing.service import BrokerService
 
     for name in variables:
         if not name or "=" in name:
@@ -59,15 +65,17 @@ def run(
     with _Child() as child, ExitStack() as stack:
         _log_warnings(stack)
         try:
-            broker = stack.enter_context(EmbeddedBroker(parse_overrides(overrides), secure=secure))
+            options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version, logs_requests=False)
+            broker = stack.enter_context(closing(BrokerService(options)))
+            location = broker.start(parse_overrides(overrides))
             for topic in topics:
-                broker.create_topic(*_parse_topic(topic))
-        except (ConfigError, KafkaError) as error:
+                broker.create_topic(*_parse_topic(topic), None, {})
+        except (ValueError, KafkaError) as error:
             raise click.UsageError(str(error)) from None
         except StartError as error:
             raise click.ClickException(str(error)) from None
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="ottla-run-")))
-        code = child.run(command, _environment(broker, variables, directory))
+        code = child.run(command, _environment(location, variables, directory))
     raise click.exceptions.Exit(code)
 
 
@@ -86,15 +94,15 @@ def _parse_topic(text: str) -> tuple[str, int | None]:
         raise click.BadParameter(f"{text!r} is not of the form NAME[:PARTITIONS]", param_hint="--topic") from None
 
 
-def _environment(broker: EmbeddedBroker, variables: Sequence[str], directory: Path) -> dict[str, str]:
+def _environment(location: Location, variables: Sequence[str], directory: Path) -> dict[str, str]:
     """Write the client properties files, and return the command's environment."""
     java, librdkafka = directory / "java.properties", directory / "librdkafka.properties"
-    java.write_text(format_properties(broker.client_config("java")), encoding="utf-8")
-    lines = (f"{name}={value}\n" for name, value in broker.client_config("librdkafka").items())
+    java.write_text(format_properties(client_config("java", location)), encoding="utf-8")
+    lines = (f"{name}={value}\n" for name, value in client_config("librdkafka", location).items())
     librdkafka.write_text("".join(lines), encoding="utf-8")
     environment = {**os.environ, "OTTLA_JAVA_CONFIG": str(java), "OTTLA_LIBRDKAFKA_CONFIG": str(librdkafka)}
     environment.pop("OTTLA_PROFILE", None)  # it describes another cluster
-    return environment | dict.fromkeys((*ADDRESS_VARIABLES, *variables), broker.address)
+    return environment | dict.fromkeys((*ADDRESS_VARIABLES, *variables), location.address)
 
 
 class _Child:

@@ -1,53 +1,50 @@
-"""`EmbeddedBroker`: the object behind the pytest fixtures and `ottla run`."""
+"""`EmbeddedBroker`: the object behind the pytest fixtures."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from os import urandom
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
+from ottla.client.arguments import as_headers
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.validation import conform
 from ottla.model import TopicPartition
-from ottla.records.record import Record
-from ottla.testing import coordinators, topics
-from ottla.testing.arguments import check_seconds, parse_config, to_bytes, to_properties
-from ottla.testing.client_config import client_config, create_credentials
-from ottla.testing.cluster import TEST_SETTINGS
-from ottla.testing.host import BrokerHost
+from ottla.testing.arguments import (
+    check_filters,
+    check_integer,
+    check_seconds,
+    check_text,
+    suggests_keywords,
+    to_bytes,
+    to_properties,
+    to_settings,
+)
+from ottla.testing.client_config import client_config
 from ottla.testing.injector import FaultInjector
-from ottla.testing.report import format_report
-from ottla.testing.snapshot import Snapshot, read_files, replace_files
-from ottla.testing.waiting import Wait, has_no_lag, has_records, is_stable
+from ottla.testing.options import MAX_BROKERS, Location, Options
+from ottla.testing.process.parent import ProcessEnded, RemoteBroker
+from ottla.testing.process.surroundings import Surroundings
+from ottla.testing.received import ReceivedRequest
+from ottla.testing.settings import ANY_CLIENT_TIME_SETTINGS
+from ottla.testing.snapshot import Snapshot
+from ottla.testing.waiting import Wait
 
 if TYPE_CHECKING:
-    from ottla.security.development import DevelopmentSetup
+    from ottla.testing.service import BrokerService
 
 TIMEOUT_SECONDS: Final = 10.0
 
-DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
-    **TEST_SETTINGS,
-    "ottla.journal.bytes": 0,  # it only saves syncs, which the scratch disk skips
-    # Groups form and rebalance quickly.
-    "group.streams.initial.rebalance.delay.ms": 0,
-    **{
-        f"group.{kind}.{name}.interval.ms": milliseconds
-        for kind in ("consumer", "share", "streams")
-        for name, milliseconds in (("heartbeat", 100), ("min.heartbeat", 1), ("assignment", 0))
-    },
-    "offsets.topic.num.partitions": 1,
-    "transaction.state.log.num.partitions": 1,
-    "share.coordinator.state.topic.num.partitions": 1,
-    # A short `advance` reaches the next check, and a long one does not break live clients.
-    "transaction.abort.timed.out.transaction.cleanup.interval.ms": 100,
-    "offsets.retention.check.interval.ms": 1000,
-    "transactional.id.expiration.ms": 2**31 - 1,
-    "connections.max.idle.ms": -1,
-}
+_PASSWORD: Final = urandom(16).hex()
+"""One per process, because a snapshot carries its SCRAM users to other brokers."""
 
 
+@suggests_keywords
 class EmbeddedBroker:
-    """A broker on a background thread, with a free port and a temporary directory.
+    """A broker with a free port and a temporary directory, in a child process that all such brokers share.
 
     Use it with `with` or `async with`, or call `start` and `close`. Its methods may be called from any thread. They
     send no requests, so request faults, ACLs and quotas do not apply to them. Those that need the broker's state raise
@@ -56,23 +53,43 @@ class EmbeddedBroker:
     Args:
         settings: Broker settings as strings, numbers, booleans, paths or lists. None selects the production default.
         secure: Require TLS and SASL with generated credentials, and enforce ACLs. See `client_config`.
+        brokers: The number of nodes, at most 32. Each has its own id and port, and all share one store.
+        kafka_version: Offer only the API versions of this Kafka release, from `"2.1"`.
+        max_versions: The highest version of individual APIs, such as `{"Produce": 7}`. None hides an API.
 
     Attributes:
         faults: Injects errors, delays, disconnects and other faults.
     """
 
-    def __init__(self, settings: Mapping[str, object] | None = None, *, secure: bool = False) -> None:
-        self._settings = dict(settings or {})
-        self._is_secure = secure
-        self._owns_data = not any(self._settings.get(name) for name in ("log.dirs", "log.dir", "metadata.log.dir"))
-        self._host = BrokerHost()
-        self._scratch: TemporaryDirectory[str] | None = None
-        self._credentials: DevelopmentSetup | None = None
-        self._properties: dict[str, str] = {}
-        self.faults: FaultInjector = FaultInjector(self._host)
+    def __init__(
+        self,
+        settings: Mapping[str, object] | None = None,
+        *,
+        secure: bool = False,
+        brokers: int = 1,
+        kafka_version: str | None = None,
+        max_versions: Mapping[str, int | None] | None = None,
+    ) -> None:
+        self._settings = {**ANY_CLIENT_TIME_SETTINGS, **to_settings("settings", settings)}
+        self._options = Options(
+            _PASSWORD if conform("secure", secure, bool) else None,
+            conform("brokers", brokers, int),
+            conform("kafka_version", kafka_version, str | None),
+            conform("max_versions", max_versions or {}, Mapping[str, int | None]),
+        )
+        if not 1 <= brokers <= MAX_BROKERS:
+            raise ValueError(f"brokers is {brokers}; expected 1 to {MAX_BROKERS}")
+        remote = RemoteBroker(self._options)
+        self._process = remote.process
+        self._service = cast("BrokerService", remote)
+        self._location: Location | None = None
+        self.faults: FaultInjector = FaultInjector(self._service)
 
     def __repr__(self) -> str:
-        return f"<EmbeddedBroker {self._host.address if self._host.is_running else 'stopped'}>"
+        with suppress(ProcessEnded):
+            if self._location is not None and self._service.is_running():
+                return f"<EmbeddedBroker {self.address}>"
+        return "<EmbeddedBroker stopped>"
 
     def __enter__(self) -> Self:
         return self.start()
@@ -90,15 +107,18 @@ class EmbeddedBroker:
 
     @property
     def address(self) -> str:
-        """The `host:port` for `bootstrap.servers`. It stays the same across restarts and resets."""
-        self._check_started()
-        return self._host.address
+        """The value for `bootstrap.servers`: each node's `host:port`, with commas. Restarts and resets keep it."""
+        return self._started().address
+
+    @property
+    def nodes(self) -> dict[int, str]:
+        """The `host:port` of each node id, including stopped nodes."""
+        return dict(self._started().nodes)
 
     @property
     def directory(self) -> Path:
         """The first log directory."""
-        self._check_started()
-        return Path(parse_config(self._properties).log_dirs[0])
+        return Path(self._started().directory)
 
     def client_config(self, library: str = "confluent-kafka") -> dict[str, Any]:
         """Return a client's connection settings, with the super user's credentials if the broker is secure.
@@ -113,11 +133,12 @@ class EmbeddedBroker:
         Raises:
             ValueError: The library is unknown.
         """
-        return client_config(library, self.address, self._credentials)
+        return client_config(library, self._started())
 
-    def _check_started(self) -> None:
-        if not self._host.address:
+    def _started(self) -> Location:
+        if self._location is None:
             raise RuntimeError("the broker has not started; use it in a `with` block or call start()")
+        return self._location
 
     # -- life cycle --
 
@@ -131,28 +152,11 @@ class EmbeddedBroker:
             ConfigError: A setting is unknown or invalid.
             StartError: A port or directory cannot be used.
         """
-        with self._host.lock:
-            if self._scratch is None:
-                self._scratch = TemporaryDirectory(prefix="ottla-test-")
-                try:
-                    self._configure(Path(self._scratch.name))
-                    self._host.start(self._properties)
-                except BaseException:
-                    self.close()
-                    raise
-            elif not self._host.is_running:
-                self._host.start(self._properties)
+        self._location = self._service.start(self._overrides(), Surroundings.capture())
         return self
 
-    def _configure(self, scratch: Path) -> None:
-        settings = dict(DEFAULT_SETTINGS)
-        if self._is_secure:
-            self._credentials = create_credentials(scratch / "security")
-            settings |= self._credentials.server
-        settings |= self._settings
-        if not settings.get("log.dirs") and not settings.get("log.dir"):
-            settings["log.dirs"] = scratch / "data"
-        self._properties = to_properties(settings)
+    def _overrides(self) -> dict[str, str | None]:
+        return {**dict.fromkeys(self._settings), **to_properties(self._settings)}
 
     def stop(self, *, crash: bool = False) -> None:
         """Begin an outage that lasts until `start`. The address, data and faults are kept.
@@ -160,7 +164,7 @@ class EmbeddedBroker:
         Args:
             crash: Drop all connections and skip the clean shutdown, like `kill -9`. The next start runs recovery.
         """
-        self._host.stop(crash=crash)
+        self._service.stop(conform("crash", crash, bool))
 
     def restart(self, *, crash: bool = False) -> None:
         """Stop and start the broker, with the same address, data, clock and faults.
@@ -171,20 +175,14 @@ class EmbeddedBroker:
         Raises:
             StartError: The broker cannot start again.
         """
-        with self._host.lock:
-            self.stop(crash=crash)
-            self.start()
+        self._location = self._service.restart(conform("crash", crash, bool), self._overrides(), Surroundings.capture())
 
     def close(self) -> None:
         """Stop the broker and delete its temporary files. A directory given in `log.dirs` is kept."""
-        with self._host.lock:
-            try:
-                self.stop(crash=self._owns_data)  # data that is about to be deleted needs no clean shutdown
-            finally:
-                self._host.release_ports()
-                if self._scratch is not None:
-                    self._scratch.cleanup()
-                    self._scratch = None
+        if self._process.is_inherited:  # a fork must not end its parent's broker
+            return
+        with suppress(ProcessEnded):
+            self._service.close()
 
     def snapshot(self) -> Snapshot:
         """Copy all stored state and the clock. This restarts the broker.
@@ -195,12 +193,8 @@ class EmbeddedBroker:
         Raises:
             RuntimeError: The broker uses a directory given in its settings.
         """
-        with self._host.lock:
-            directory = self._temporary_data()
-            self.stop()
-            snapshot = Snapshot(read_files(directory), self._host.clock.offset_seconds)
-            self.start()
-            return snapshot
+        files, seconds = self._service.snapshot()
+        return Snapshot({Path(name): content for name, content in files.items()}, seconds, self._options.brokers)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace all state with a snapshot and remove all faults. Create new clients afterwards.
@@ -210,15 +204,14 @@ class EmbeddedBroker:
 
         Raises:
             RuntimeError: The broker uses a directory given in its settings, which is never deleted.
+            ValueError: The snapshot is of a broker with more nodes.
         """
-        with self._host.lock:
-            directory, files = self._temporary_data(), snapshot.files
-            self.stop(crash=True)
-            replace_files(directory, files)
-            self._host.clock.offset_seconds = snapshot.advanced_seconds
-            self._host.error_log.clear()
-            self.faults.clear()
-            self.start()
+        conform("snapshot", snapshot, Snapshot)
+        check_seconds("advanced_seconds", snapshot.advanced_seconds, maximum=2**53)
+        if snapshot.brokers > self._options.brokers:
+            raise ValueError(f"the snapshot has {snapshot.brokers} nodes; restore it with brokers={snapshot.brokers}")
+        files = {str(path): to_bytes(f"files[{path}]", content) for path, content in snapshot.files.items()}
+        self._service.restore(files, snapshot.advanced_seconds)
 
     def reset(self) -> None:
         """Delete all state, remove all faults and return to the real time. Create new clients afterwards.
@@ -228,17 +221,12 @@ class EmbeddedBroker:
         """
         self.restore(Snapshot())
 
-    def _temporary_data(self) -> Path:
-        if not self._owns_data:
-            raise RuntimeError("snapshot, restore and reset need a temporary directory; remove the log.dirs setting")
-        return self.directory
-
     # -- time --
 
     @property
     def now_ms(self) -> int:
         """The broker's time in epoch milliseconds: the real time plus all advances."""
-        return self._host.clock.wall_ms()
+        return self._service.now_ms()
 
     def advance(self, seconds: float) -> None:
         """Jump forward in time, and return once retention, compaction and all timeouts have been applied.
@@ -252,12 +240,17 @@ class EmbeddedBroker:
             ValueError: It is negative or longer than 100 years.
         """
         check_seconds("seconds", seconds)
-        self._host.advance(seconds)
+        self._service.advance(seconds)
 
     # -- data --
 
     def create_topic(
-        self, name: str, partitions: int | None = None, *, configs: Mapping[str, object] | None = None
+        self,
+        name: str,
+        partitions: int | None = None,
+        *,
+        configs: Mapping[str, object] | None = None,
+        replication_factor: int | None = None,
     ) -> None:
         """Create a topic.
 
@@ -265,13 +258,19 @@ class EmbeddedBroker:
             name: The topic's name.
             partitions: The number of partitions; by default `num.partitions`, which is 1.
             configs: Topic settings, such as `{"retention.ms": 60_000}`.
+            replication_factor: At most the number of nodes; by default `default.replication.factor`, which is 1.
 
         Raises:
             ConfigError: A setting is unknown.
             KafkaError: The topic exists, or an argument is invalid.
         """
-        properties = to_properties(configs or {})
-        self._host.run(lambda broker: topics.create_topic(broker, name, partitions, properties))
+        check_text(name=name)
+        self._service.create_topic(
+            name,
+            _integer("partitions", partitions),
+            _integer("replication_factor", replication_factor),
+            to_properties(to_settings("configs", configs)),
+        )
 
     def topics(self) -> list[str]:
         """List the topics.
@@ -279,7 +278,7 @@ class EmbeddedBroker:
         Returns:
             Their sorted names, without internal topics.
         """
-        return self._host.call(topics.user_topics)
+        return self._service.topics()
 
     def produce(
         self,
@@ -308,15 +307,15 @@ class EmbeddedBroker:
             TypeError: The value, key or a header is neither text nor bytes.
             KafkaError: The partition does not exist or rejects the record.
         """
-        pairs = headers.items() if isinstance(headers, Mapping) else headers
-        record = Record(
-            0,
-            self.now_ms if timestamp_ms is None else timestamp_ms,
+        check_text(topic=topic)
+        return self._service.produce(
+            topic,
+            _integer("partition", partition),
+            _integer("timestamp_ms", timestamp_ms),
             to_bytes("key", key),
             to_bytes("value", value),
-            tuple((name, to_bytes(f"header {name!r}", content)) for name, content in pairs),
+            tuple((name, to_bytes(name, content)) for name, content in as_headers(headers or ())),
         )
-        return self._host.run(lambda broker: topics.append(broker, topic, partition, record))
 
     def records(self, topic: str, *, partition: int | None = None, uncommitted: bool = False) -> list[ConsumerRecord]:
         """Read a topic from its beginning.
@@ -332,7 +331,8 @@ class EmbeddedBroker:
         Raises:
             UnknownTopicOrPartition: The topic or partition does not exist.
         """
-        return self._host.call(lambda broker: topics.read_topic(broker, topic, partition, uncommitted=uncommitted))
+        check_text(topic=topic)
+        return self._service.records(topic, _integer("partition", partition), conform("uncommitted", uncommitted, bool))
 
     def lag(self, group: str, topic: str | None = None) -> dict[TopicPartition, int]:
         """Count the committed records after a group's committed offsets, or those a share group has not finished.
@@ -347,15 +347,148 @@ class EmbeddedBroker:
         Raises:
             KafkaError: The group or topic does not exist.
         """
-        return self._host.call(lambda broker: coordinators.lag(broker, group, topic))
+        check_text(group=group)
+        check_filters(topic=topic)
+        return self._service.lag(group, topic)
 
     def report(self) -> str:
         """Describe the broker, as pytest does for a failed test.
 
         Returns:
-            Text that lists the topics, the groups with their lag, the faults and the last error responses.
+            Text that lists the topics, the groups with their lag, the faults, and the last errors and warnings.
         """
-        return format_report(self._host, self.faults)
+        try:
+            return self._service.report()
+        except ProcessEnded as error:
+            return f"unavailable: {error}"
+
+    # -- requests --
+
+    def requests(
+        self,
+        api: str = "*",
+        *,
+        topic: str | None = None,
+        partition: int | None = None,
+        client_id: str | None = None,
+        node_id: int | None = None,
+    ) -> list[ReceivedRequest]:
+        """List the requests that clients sent after authenticating, including those that a fault affected.
+
+        Args:
+            api: Kafka's name for the API, or `"*"` for all.
+            topic: Only requests for this topic.
+            partition: Only requests for this partition number.
+            client_id: Only requests of this client.
+            node_id: Only requests to this node.
+
+        Returns:
+            The requests in order of arrival. The last 10,000 of each API are kept, also across restarts.
+
+        Raises:
+            ValueError: The API or node is unknown, or the API has no topics or partitions to select.
+        """
+        check_text(api=api)
+        check_filters(topic=topic, client_id=client_id)
+        check_integer("partition", partition, 0)
+        return self._service.requests(api, topic, partition, client_id, _integer("node_id", node_id))
+
+    def clear_requests(self) -> None:
+        """Empty the request log, as `reset` and `restore` do."""
+        self._service.clear_requests()
+
+    # -- nodes --
+
+    def leader(self, topic: str, partition: int = 0) -> int:
+        """Find a partition's leader.
+
+        Args:
+            topic: The topic.
+            partition: The partition number.
+
+        Returns:
+            Its node id.
+
+        Raises:
+            UnknownTopicOrPartition: The topic or partition does not exist.
+        """
+        check_text(topic=topic)
+        return self._service.leader(topic, conform("partition", partition, int))
+
+    def move_leader(self, topic: str, partition: int = 0, to: int | None = None) -> int:
+        """Elect another leader, in a new leader epoch. The previous one responds with NOT_LEADER_OR_FOLLOWER.
+
+        Args:
+            topic: The topic.
+            partition: The partition number.
+            to: The node id; by default the next running one, preferably a replica. Any other node becomes a replica
+                in place of the previous leader.
+
+        Returns:
+            The new leader's node id.
+
+        Raises:
+            RuntimeError: The broker has only one node.
+            UnknownTopicOrPartition: The topic or partition does not exist.
+            ValueError: The node is unknown or stopped.
+        """
+        check_text(topic=topic)
+        return self._service.move_leader(topic, conform("partition", partition, int), _integer("to", to))
+
+    def coordinator(self, group: str | None = None, *, transactional_id: str | None = None) -> int:
+        """Find the coordinator of a group or a transactional id, which need not exist yet.
+
+        Args:
+            group: The group id.
+            transactional_id: A producer's `transactional.id`, instead of `group`.
+
+        Returns:
+            Its node id.
+        """
+        return self._service.coordinator(*_coordinator_key(group, transactional_id))
+
+    def move_coordinator(
+        self, group: str | None = None, to: int | None = None, *, transactional_id: str | None = None
+    ) -> int:
+        """Move a group or a transactional id, with its state. The previous node responds with NOT_COORDINATOR.
+
+        Args:
+            group: The group id.
+            to: The node id; by default the next running one.
+            transactional_id: A producer's `transactional.id`, instead of `group`.
+
+        Returns:
+            The new coordinator's node id.
+
+        Raises:
+            RuntimeError: The broker has only one node.
+            ValueError: The node is unknown or stopped.
+        """
+        return self._service.move_coordinator(*_coordinator_key(group, transactional_id), _integer("to", to))
+
+    def stop_node(self, node_id: int) -> None:
+        """Close a node's connections and refuse new ones. The other nodes take over its partitions and groups.
+
+        Args:
+            node_id: A key of `nodes`.
+
+        Raises:
+            RuntimeError: The broker has only one node.
+            ValueError: The node is unknown, or the last one that runs.
+        """
+        self._service.stop_node(conform("node_id", node_id, int))
+
+    def start_node(self, node_id: int) -> None:
+        """Start a stopped node on its previous port. It rejoins the in-sync replicas, but no leader moves back.
+
+        Args:
+            node_id: A key of `nodes`.
+
+        Raises:
+            RuntimeError: The broker has only one node.
+            ValueError: The node is unknown.
+        """
+        self._service.start_node(conform("node_id", node_id, int))
 
     # -- waiting --
 
@@ -377,7 +510,7 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return Wait(self._host, has_records(topic, count, partition), timeout).block()
+        return self._records_wait(topic, count, partition, timeout).block()
 
     async def wait_for_records_async(
         self, topic: str, count: int = 1, *, partition: int | None = None, timeout: float = TIMEOUT_SECONDS
@@ -397,7 +530,7 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return await Wait(self._host, has_records(topic, count, partition), timeout).suspend()
+        return await self._records_wait(topic, count, partition, timeout).suspend(self._process)
 
     def wait_for_stable_group(
         self, group: str, members: int | None = None, *, timeout: float = TIMEOUT_SECONDS
@@ -416,7 +549,7 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return Wait(self._host, is_stable(group, members), timeout).block()
+        return self._group_wait(group, members, timeout).block()
 
     async def wait_for_stable_group_async(
         self, group: str, members: int | None = None, *, timeout: float = TIMEOUT_SECONDS
@@ -435,7 +568,7 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        return await Wait(self._host, is_stable(group, members), timeout).suspend()
+        return await self._group_wait(group, members, timeout).suspend(self._process)
 
     def wait_for_zero_lag(self, group: str, topic: str | None = None, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Wait until a group has committed an offset after every record.
@@ -449,7 +582,7 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        Wait(self._host, has_no_lag(group, topic), timeout).block()
+        self._lag_wait(group, topic, timeout).block()
 
     async def wait_for_zero_lag_async(
         self, group: str, topic: str | None = None, *, timeout: float = TIMEOUT_SECONDS
@@ -465,4 +598,37 @@ class EmbeddedBroker:
             WaitTimeout: The time ran out.
         """
         __tracebackhide__ = True
-        await Wait(self._host, has_no_lag(group, topic), timeout).suspend()
+        await self._lag_wait(group, topic, timeout).suspend(self._process)
+
+    def _records_wait(
+        self, topic: str, count: int, partition: int | None, timeout: float
+    ) -> Wait[list[ConsumerRecord]]:
+        check_text(topic=topic)
+        check_integer("count", count, 0)
+        where = repr(topic) if partition is None else f"{topic!r} partition {partition}"
+        check = partial(
+            self._service.check_records, topic, conform("count", count, int), _integer("partition", partition)
+        )
+        return Wait(f"{count} record(s) in {where}", check, timeout)
+
+    def _group_wait(self, group: str, members: int | None, timeout: float) -> Wait[list[str]]:
+        check_text(group=group)
+        check_integer("members", members, 0)
+        expected = f"group {group!r} to be stable" + ("" if members is None else f" with {members} member(s)")
+        return Wait(expected, partial(self._service.check_stable, group, members), timeout)
+
+    def _lag_wait(self, group: str, topic: str | None, timeout: float) -> Wait[None]:
+        check_text(group=group)
+        check_filters(topic=topic)
+        return Wait(f"group {group!r} to have no lag", partial(self._service.check_no_lag, group, topic), timeout)
+
+
+def _integer(name: str, value: object) -> int | None:
+    return None if value is None else int(conform(name, value, int))
+
+
+def _coordinator_key(group: str | None, transactional_id: str | None) -> tuple[str, bool]:
+    check_filters(group=group, transactional_id=transactional_id)
+    if (group is None) == (transactional_id is None):
+        raise TypeError("expected either group or transactional_id")
+    return group or transactional_id or "", group is None

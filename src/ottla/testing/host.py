@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
+import logging
 import socket
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import ExitStack, closing, suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
@@ -15,77 +15,50 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
-from ottla.engines.local import LocalEngine
-from ottla.server import Server
-from ottla.testing.arguments import parse_config
+from ottla.testing.config import parse_config
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.faults.fault import Fault
 from ottla.testing.loop_thread import BrokerThread
+from ottla.testing.nodes.topology import Topology
+from ottla.testing.options import Options
+from ottla.testing.request_log import RequestLog
+from ottla.testing.server import ControlledServer
 from ottla.testing.time_travel import OffsetClock, TimestampShift
+from ottla.testing.versions.cap import VersionCap
+from ottla.testing.warning_log import WarningLog
+
+if TYPE_CHECKING:
+    from ottla.testing.nodes.node_set import NodeSet
 
 T = TypeVar("T")
-
-DRAIN_SECONDS: Final = 0.2
-QUIET_ITERATIONS: Final = 20
-"""Event-loop iterations without a due timer after which chains of callbacks are taken to have ended."""
-MAX_ITERATIONS: Final = 2000
-"""Ends the wait for those if clients keep the broker busy."""
-
-
-class _Server(Server):
-    """A server that can crash and catch up with a clock jump."""
-
-    @property
-    def _local_engine(self) -> LocalEngine:
-        assert isinstance(self._engine, LocalEngine), "an embedded broker stores its data on the local disk"
-        return self._engine
-
-    async def shut_down(self, *, crash: bool) -> None:
-        for listener in self.listeners:
-            listener.stop_accepting()
-        await asyncio.sleep(0)  # connections that were just accepted register with their listener
-        if crash:
-            await asyncio.gather(*(listener.abort() for listener in self.listeners))
-            self._local_engine.abandon()
-        await self.stop(DRAIN_SECONDS)
-
-    async def settle(self) -> None:
-        """Run due timers and wait for the work that they start."""
-        quiet = 0
-        for _ in range(MAX_ITERATIONS):
-            quiet = 0 if self.timers.run_due(self.clock.monotonic()) else quiet + 1
-            if quiet == QUIET_ITERATIONS:
-                break
-            await self._local_engine.wait_until_idle()
-            await asyncio.sleep(0)
-
-    async def jump(self, clock: OffsetClock, seconds: float) -> None:
-        clock.offset_seconds += seconds
-        self.timers.call_at(-1.0, lambda: None)  # re-arms the loop's timer, which did not jump
-        await self.settle()
-        for _ in range(2):  # the first pass only discovers the compacted logs that are not open
-            self._local_engine.run_maintenance()
-            await self.settle()
 
 
 class _Run(NamedTuple):
     thread: BrokerThread
-    server: _Server
+    server: ControlledServer
     disk: ScratchDisk
 
 
 class BrokerHost:
     """Owns what outlives a restart. Any thread may call it, and waits while another holds `lock`."""
 
-    def __init__(self) -> None:
+    def __init__(self, options: Options) -> None:
         self.lock = threading.RLock()
         self.clock = OffsetClock()
         self.error_log = ErrorLog()
         self.disk_faults: list[Fault] = []
-        self.address = ""
+        self.warning_log = WarningLog()
+        self.topology = Topology(options.brokers)
+        self.request_log = RequestLog(self.topology.node_of)
+        self.addresses: dict[int, str] = {}
+        self.directory = ""
+        self._logs_requests = options.logs_requests
+        self._cap: VersionCap | None = None
+        if options.kafka_version is not None or options.max_versions:
+            self._cap = VersionCap(options.kafka_version, options.max_versions)
         self._listeners: list[Listener] = []
-        self._interceptors: list[Interceptor] = []
+        self._interceptors: list[Interceptor] = [] if self._cap is None else [self._cap]
         self._timestamp_shift = TimestampShift(self.clock)
         self._reserved_ports = ExitStack()
         self._run: _Run | None = None
@@ -104,23 +77,34 @@ class BrokerHost:
         with self.lock, ExitStack() as on_failure:
             disk = on_failure.enter_context(closing(ScratchDisk()))
             thread = on_failure.enter_context(closing(BrokerThread()))
+            logging.root.addHandler(self.warning_log)
+            on_failure.callback(logging.root.removeHandler, self.warning_log)
             self._reserved_ports.close()
             self._run = _Run(thread, thread.run(self._start_server(config, disk)), disk)
             on_failure.pop_all()
 
-    async def _start_server(self, config: BrokerConfig, disk: ScratchDisk) -> _Server:
-        server = _Server(config, clock=self.clock, filesystem=disk)
+    async def _start_server(self, config: BrokerConfig, disk: ScratchDisk) -> ControlledServer:
+        self.warning_log.thread_id = threading.get_ident()
+        self.topology.node_id = config.node_id
+        server = ControlledServer(config, self.clock, disk, self.topology, self._cap)
         server.admission.attach(self.error_log, first=True, fast_path=False)
+        if self._logs_requests:
+            server.admission.attach(self.request_log, first=True)
         for interceptor in self._interceptors:
             server.admission.attach(interceptor)
         await server.start()
         disk.full = self.disk_faults
-        ports = {listener.name: listener.port for listener in server.listeners}
+        ports = {listener.name: listener.port for listener in server.listeners[: len(config.listeners)]}
         self._listeners = [
             listener._replace(port=ports.get(listener.name, listener.port))
             for listener in (*config.listeners, *config.controller_listeners)
         ]
-        self.address = server.address
+        host, first = server.address.rpartition(":")[0], server.listeners[0]
+        self.addresses = {
+            node_id: f"{host}:{self.topology.ports.get((node_id, first.name), first.port)}"
+            for node_id in self.topology.node_ids
+        }
+        self.directory = config.log_dirs[0]
         return server
 
     def stop(self, *, crash: bool) -> None:
@@ -130,6 +114,7 @@ class BrokerHost:
             if run is None:
                 return
             run.disk.full = ()
+            logging.root.removeHandler(self.warning_log)
             with closing(run.disk), closing(run.thread):
                 run.thread.run(run.server.shut_down(crash=crash))
             for listener in run.server.listeners:
@@ -143,6 +128,16 @@ class BrokerHost:
         """Give up the ports of a stopped server."""
         self._reserved_ports.close()
         self._listeners = []
+        self.topology.ports.clear()
+        self.topology.reset()
+
+    def reset(self, advanced_seconds: float) -> None:
+        """Forget the history of a stopped server."""
+        self.clock.offset_seconds = advanced_seconds
+        self.error_log.clear()
+        self.request_log.clear()
+        self.warning_log.lines.clear()
+        self.topology.reset()
 
     def intercept(self, interceptor: Interceptor) -> None:
         """Attach an interceptor to the current and all later servers, unless it is attached already."""
@@ -177,6 +172,18 @@ class BrokerHost:
             return await run_steps(broker.time_slices, steps(broker))
 
         with self.lock:
-            if self._run is None:
-                raise RuntimeError("the broker is not running; use it in a `with` block or call start()")
-            return self._run.thread.run(complete(self._run.server.broker))
+            run = self._current_run()
+            return run.thread.run(complete(run.server.broker))
+
+    def change_nodes(self, change: Callable[[NodeSet], Coroutine[Any, Any, T]]) -> T:
+        """Run a change on the broker's event loop. Raises `RuntimeError` if it is stopped or has only one node."""
+        with self.lock:
+            run = self._current_run()
+            if run.server.nodes is None:
+                raise RuntimeError("this broker has one node; pass brokers=3 to the ottla marker or to EmbeddedBroker")
+            return run.thread.run(change(run.server.nodes))
+
+    def _current_run(self) -> _Run:
+        if self._run is None:
+            raise RuntimeError("the broker is not running; use it in a `with` block or call start()")
+        return self._run

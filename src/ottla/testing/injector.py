@@ -3,37 +3,58 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from ottla.dialects.kafka.entries import (
-    PARTITION_ARRAYS,
-    TOPIC_ARRAYS,
-)
-from ottla.dialects.kafka.served_apis import SERVED_APIS
+from ottla.client.validation import conform
 from ottla.errors import ERRORS, KafkaError
-from ottla.protocol.apis import API, ApiKey
-from ottla.testing import coordinators
-from ottla.testing.arguments import check_integer, check_seconds, unknown
-from ottla.testing.faults.fault import Fault
-from ottla.testing.faults.requests import Effect, RequestFaults, Rule
-from ottla.testing.faults.targets import Selector, has_array
-from ottla.testing.host import BrokerHost
+from ottla.testing.arguments import check_filters, check_integer, check_seconds, check_text, suggests_keywords, unknown
+from ottla.testing.faults.fault import Effect, Fault
+
+if TYPE_CHECKING:
+    from ottla.testing.service import BrokerService
 
 MAX_DELAY_SECONDS: Final = 86_400
 
 
+class _RemoteFault(Fault):
+    """Stands for a fault in the broker's process, which has all its state."""
+
+    def __init__(self, service: BrokerService, number: int) -> None:
+        self._service = service
+        self._number = number
+
+    @property
+    def hits(self) -> int:
+        return self._service.fault(self._number).hits
+
+    @hits.setter
+    def hits(self, hits: int) -> None:
+        self._service.set_hits(self._number, conform("hits", hits, int))
+
+    @property
+    def is_active(self) -> bool:
+        return self._service.fault(self._number).is_active
+
+    def remove(self) -> None:
+        self._service.remove_fault(self._number)
+
+    def __repr__(self) -> str:
+        return repr(self._service.fault(self._number))
+
+
+@suggests_keywords
 class FaultInjector:
     """The `faults` of an `EmbeddedBroker`. Iterating yields the faults created since the last `clear`.
 
     Faults survive restarts. If several would fail the same request or partition, the oldest active one does.
     """
 
-    def __init__(self, host: BrokerHost) -> None:
-        self._host = host
-        self._requests = RequestFaults()
+    def __init__(self, host: BrokerService) -> None:
+        self._service = host
+        self._handles: dict[int, Fault] = {}
 
     def __iter__(self) -> Iterator[Fault]:
-        return iter([*(rule.fault for rule in self._requests.rules), *self._host.disk_faults])
+        return map(self._handle, self._service.fault_numbers())
 
     def error(
         self,
@@ -62,7 +83,7 @@ class FaultInjector:
             ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
         """
         found = _find_error(error)
-        return self._add(found.name, Effect(error=found()), api, Selector(topic, partition), client_id, times)
+        return self._add(found.name, Effect(error=found()), api, topic, partition, client_id, times)
 
     def delay(
         self,
@@ -92,7 +113,7 @@ class FaultInjector:
         """
         check_seconds("seconds", seconds, MAX_DELAY_SECONDS)
         return self._add(
-            f"delay of {seconds:g} s", Effect(delay_seconds=seconds), api, Selector(topic, partition), client_id, times
+            f"delay of {seconds:g} s", Effect(delay_seconds=seconds), api, topic, partition, client_id, times
         )
 
     def throttle(
@@ -123,7 +144,7 @@ class FaultInjector:
         """
         check_seconds("seconds", seconds, MAX_DELAY_SECONDS)
         effect = Effect(throttle_ms=round(seconds * 1000))
-        return self._add(f"throttling for {seconds:g} s", effect, api, Selector(topic, partition), client_id, times)
+        return self._add(f"throttling for {seconds:g} s", effect, api, topic, partition, client_id, times)
 
     def disconnect(
         self,
@@ -149,7 +170,7 @@ class FaultInjector:
         Raises:
             ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
         """
-        return self._add("disconnect", Effect(disconnects=True), api, Selector(topic, partition), client_id, times)
+        return self._add("disconnect", Effect(disconnects=True), api, topic, partition, client_id, times)
 
     def drop_response(
         self,
@@ -177,8 +198,9 @@ class FaultInjector:
         Raises:
             ValueError: A name is unknown, a number is out of range, or the API has no topics or partitions to select.
         """
+        disconnect = conform("disconnect", disconnect, bool)
         effect = Effect(drops_response=True, delay_seconds=0.0 if disconnect else MAX_DELAY_SECONDS)
-        return self._add("dropped response", effect, api, Selector(topic, partition), client_id, times)
+        return self._add("dropped response", effect, api, topic, partition, client_id, times)
 
     def disk_full(self) -> Fault:
         """Fail every write with ENOSPC, including those of `EmbeddedBroker.produce`. Reads and restarts still work.
@@ -186,9 +208,7 @@ class FaultInjector:
         Returns:
             The fault. Removing it frees the disk.
         """
-        fault = Fault("full disk")
-        self._host.disk_faults.append(fault)
-        return fault
+        return self._handle(self._service.fill_disk(Fault("full disk")))
 
     def expel_member(self, group: str, member_id: str | None = None, *, client_id: str | None = None) -> list[str]:
         """Remove members from a group as if their sessions had expired; by default all of them.
@@ -206,7 +226,9 @@ class FaultInjector:
             UnknownMemberId: No member matches.
             ValueError: It is a share or streams group.
         """
-        return self._host.run(lambda broker: coordinators.expel(broker, group, member_id, client_id))
+        check_text(group=group)
+        check_filters(member_id=member_id, client_id=client_id)
+        return self._service.expel_member(group, member_id, client_id)
 
     def fence_producer(self, transactional_id: str) -> None:
         """Fence a producer and abort its open transaction, as a second instance with the same id would.
@@ -217,46 +239,34 @@ class FaultInjector:
         Raises:
             TransactionalIdNotFound: No producer has initialized this id.
         """
-        self._host.run(lambda broker: coordinators.fence(broker, transactional_id))
+        check_text(transactional_id=transactional_id)
+        self._service.fence_producer(transactional_id)
 
     def clear(self) -> None:
         """Remove all faults."""
-        for fault in self:
-            fault.remove()
-        self._requests.rules = []
-        self._host.disk_faults.clear()
+        self._service.clear_faults()
 
     def _add(
-        self, what: str, effect: Effect, api: str, selector: Selector, client_id: str | None, times: int | None
+        self,
+        what: str,
+        effect: Effect,
+        api: str,
+        topic: str | None,
+        partition: int | None,
+        client_id: str | None,
+        times: int | None,
     ) -> Fault:
-        key = None if api == "*" and effect.error is None else _find_api(api, selector)
-        check_integer("partition", selector.partition, 0)
+        check_text(api=api)
+        check_filters(topic=topic, client_id=client_id)
+        check_integer("partition", partition, 0)
         check_integer("times", times, 1)
-        filters = {**selector._asdict(), "client_id": client_id, "times": times}
+        filters = {"topic": topic, "partition": partition, "client_id": client_id, "times": times}
         details = "".join(f" {name}={value!r}" for name, value in filters.items() if value is not None)
-        rule = Rule(Fault(f"{what} on {api}{details}", times), key, client_id, selector, effect)
-        with self._host.lock:
-            self._requests.rules.append(rule)
-            self._host.intercept(self._requests)
-            if rule.covers(ApiKey.FETCH) and self._host.is_running:
-                # A fetch that is already waiting would deliver the next records in spite of the fault.
-                self._host.call(lambda broker: broker.fetches.finish_all())
-        return rule.fault
+        fault = Fault(f"{what} on {api}{details}", times)
+        return self._handle(self._service.add_fault(fault, effect, api, topic, partition, client_id))
 
-
-def _find_api(name: str, selector: Selector) -> ApiKey:
-    """Return an API's key, after checking that a fault on it could ever be hit."""
-    keys = {API[key].name: ApiKey(key) for key in SERVED_APIS}
-    if name not in keys:
-        raise ValueError(unknown("API", name, keys))
-    key = keys[name]
-    if key in (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE):
-        raise ValueError(f"faults apply after authentication, so not to {name}; use a wrong password instead")
-    if selector.topic is not None and not has_array(API[key].request, TOPIC_ARRAYS):
-        raise ValueError(f"{name} requests name no topic; select them by client_id")
-    if selector.partition is not None and key != ApiKey.METADATA and not has_array(API[key].request, PARTITION_ARRAYS):
-        raise ValueError(f"{name} requests name no partition; omit that argument")
-    return key
+    def _handle(self, number: int) -> Fault:
+        return self._handles.setdefault(number, _RemoteFault(self._service, number))
 
 
 def _find_error(error: object) -> type[KafkaError]:

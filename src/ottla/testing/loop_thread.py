@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
+
+THREAD_NAME: Final = "ottla-broker"
 
 
 class BrokerThread:
@@ -16,7 +18,7 @@ class BrokerThread:
     def __init__(self) -> None:
         self._loop = _new_loop()
         self._closing = asyncio.Event()
-        self._thread = threading.Thread(target=self._serve, name="ottla-broker", daemon=True)
+        self._thread = threading.Thread(target=self._serve, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator, Mapping
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,13 +14,16 @@ if TYPE_CHECKING:
 
 __all__ = ["ottla_broker", "ottla_session_broker"]
 
-_MARKER = "ottla(settings, secure=False)"
+_MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None)"
+_OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
 _BROKERS: pytest.StashKey[list[EmbeddedBroker]] = pytest.StashKey()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("ottla_settings", "Settings of Ottla's test brokers, one KEY=VALUE per line.", type="linelist")
     parser.addini("ottla_secure", "Whether Ottla's test brokers require TLS and SASL.", type="bool", default=False)
+    parser.addini("ottla_brokers", "The number of nodes of Ottla's test brokers.", default="1")
+    parser.addini("ottla_kafka_version", "The Kafka release whose API versions Ottla's test brokers offer.")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -51,24 +55,48 @@ def ottla_session_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBro
 
 
 def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBroker:
-    from ottla.config.broker_config import parse_overrides
     from ottla.testing.embedded import EmbeddedBroker
 
-    settings: dict[str, object] = {**parse_overrides(config.getini("ottla_settings"))}
-    secure = config.getini("ottla_secure")
+    settings, options = _read_ini(config)
     for marker in reversed(markers):  # the closest one wins
-        options = dict(marker.kwargs)
-        secure = options.pop("secure", secure)
-        mappings = [*marker.args, options.pop("settings", {})]
-        if options or not all(isinstance(mapping, Mapping) for mapping in mappings):
-            pytest.fail(f'invalid marker: expected {_MARKER}, as in ottla({{"num.partitions": 3}})', pytrace=False)
-        for mapping in mappings:
+        _check_marker(marker)
+        options |= marker.kwargs
+        for mapping in [*marker.args, options.pop("settings", {})]:
             settings.update(mapping)
-    return EmbeddedBroker(settings, secure=secure)
+    return EmbeddedBroker(settings, **options)
+
+
+def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
+    settings: dict[str, object] = {}
+    if lines := config.getini("ottla_settings"):
+        from ottla.config.broker_config import parse_overrides
+
+        settings.update(parse_overrides(lines))
+    brokers = str(config.getini("ottla_brokers"))
+    if not brokers.isdecimal():
+        pytest.fail(f"ottla_brokers is {brokers!r}; expected a number", pytrace=False)
+    version = config.getini("ottla_kafka_version") or None
+    return settings, {"secure": config.getini("ottla_secure"), "brokers": int(brokers), "kafka_version": version}
+
+
+def _check_marker(marker: pytest.Mark) -> None:
+    from ottla.testing.arguments import unknown
+
+    expected = f'expected {_MARKER}, as in ottla({{"num.partitions": 3}})'
+    for name in marker.kwargs:
+        if name not in _OPTIONS:
+            from ottla.config.broker_settings import BROKER_SETTINGS
+
+            problem = unknown("option", name, [*_OPTIONS, *BROKER_SETTINGS])
+            pytest.fail(f"invalid marker: {problem}\n{expected}", pytrace=False)
+    if not all(isinstance(one, Mapping) for one in [*marker.args, marker.kwargs.get("settings", {})]):
+        pytest.fail(f"invalid marker: {expected}", pytrace=False)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     fixtures = getattr(item, "fixturenames", ())
+    if any(name in fixtures for name in __all__):  # before other fixtures patch the modules that it imports
+        import_module("ottla.testing.embedded")
     if "ottla_session_broker" in fixtures and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
 

@@ -22,6 +22,10 @@ def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
         "Faults": [repr(fault) for fault in faults],
         "Last error responses": host.error_log.lines(),
     }
+    if host.topology.stopped:
+        sections["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
+    if host.warning_log.lines:
+        sections["Last warnings in the broker's log"] = list(host.warning_log.lines)
     lines = [f"Clock: advanced by {host.clock.offset_seconds:g} s"] if host.clock.offset_seconds else []
     for title, items in sections.items():
         lines.append(f"{title}:" if items else f"{title}: none")

@@ -7,6 +7,7 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import USE_DEFAULT, NewTopic
+from ottla.broker.metadata.image import PartitionImage
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
@@ -43,15 +44,26 @@ def get_partitions(broker: Broker, name: str, number: int | None = None) -> list
     return [topic.partition(each) for each in (numbers if number is None else [number])]
 
 
+def describe_partition(broker: Broker, name: str, number: int) -> PartitionImage:
+    """Return a partition's leader and replicas. Raises `UnknownTopicOrPartition`."""
+    get_partitions(broker, name, number)
+    image = broker.image.topic(name)
+    assert image is not None
+    return image.partitions[number]
+
+
 def user_topics(broker: Broker) -> list[str]:
     return sorted(topic.name for topic in broker.image.topics() if not topic.is_internal)
 
 
-def create_topic(broker: Broker, name: str, partitions: int | None, configs: Mapping[str, str]) -> Steps[None]:
+def create_topic(
+    broker: Broker, name: str, partitions: int | None, replicas: int | None, configs: Mapping[str, str]
+) -> Steps[None]:
     for setting in configs:
         if setting not in TOPIC_SETTINGS:
             raise ConfigError(unknown("topic setting", setting, TOPIC_SETTINGS))
-    topic = NewTopic(name, USE_DEFAULT if partitions is None else partitions, configs=list(configs.items()))
+    partitions, replicas = (USE_DEFAULT if count is None else count for count in (partitions, replicas))
+    topic = NewTopic(name, partitions, replicas, configs=list(configs.items()))
     committed = yield from broker.metadata.create_topics_in_steps([topic])
     if isinstance(result := committed.result[name], KafkaError):
         raise result
@@ -62,7 +74,7 @@ def append(broker: Broker, topic: str, number: int | None, record: Record) -> St
     """Append one record and return it as a consumer would see it."""
     check_not_internal(topic)
     if broker.find_topic(topic) is None and broker.config.auto_create_topics_enable:
-        yield from create_topic(broker, topic, None, {})
+        yield from create_topic(broker, topic, None, None, {})
     if number is None:
         number = 0 if record.key is None else partition_for_key(record.key, len(get_topic(broker, topic).partitions))
     (partition,) = get_partitions(broker, topic, number)
@@ -119,5 +131,7 @@ def describe_topic(broker: Broker, name: str) -> str:
         text = f"{offsets.log_start_offset}..{offsets.high_watermark}"
         if offsets.last_stable_offset < offsets.high_watermark:
             text += f" (open transaction from {offsets.last_stable_offset})"
+        if broker.image.is_clustered:
+            text += f" on node {describe_partition(broker, *partition.topic_partition).leader}"
         ranges.append(text)
     return f"{name}: offsets {', '.join(ranges)}"

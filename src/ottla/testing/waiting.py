@@ -1,21 +1,18 @@
-"""Conditions on a broker's state, and polling for them from synchronous and asynchronous tests."""
+"""Polls a condition from a synchronous or asynchronous test, whose own time may be frozen or mocked."""
 
 from __future__ import annotations
 
-import asyncio
-import reprlib
-import time
-from collections.abc import Callable, Iterator
+import select
+import sys
+from collections.abc import Awaitable, Callable, Iterator
 from importlib import import_module
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from ottla.broker.broker import Broker
-from ottla.client.consumer.records import ConsumerRecord
-from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
-from ottla.testing.arguments import check_integer, check_seconds
-from ottla.testing.coordinators import describe_lag, get_group, lag, members_of
-from ottla.testing.host import BrokerHost
-from ottla.testing.topics import describe_topic, read_topic
+from ottla.clock import real_monotonic
+from ottla.testing.arguments import check_seconds
+
+if TYPE_CHECKING:
+    from ottla.testing.process.parent import ChildProcess
 
 T = TypeVar("T")
 
@@ -26,102 +23,66 @@ class WaitTimeout(TimeoutError):
     """A `wait_for_*` call timed out. The message says what was expected and what was seen instead."""
 
 
-class _NotYet(Exception):
+class NotYet(Exception):
     """A condition does not hold. The message describes the current state."""
 
 
-class Condition(NamedTuple, Generic[T]):
-    expected: str
-    check: Callable[[Broker], T]
-
-
-def has_records(topic: str, count: int, partition: int | None) -> Condition[list[ConsumerRecord]]:
-    def check(broker: Broker) -> list[ConsumerRecord]:
-        records = read_topic(broker, topic, partition)
-        if len(records) < count:
-            values = reprlib.repr([record.value for record in records])
-            raise _NotYet(f"{len(records)}: {values} ({describe_topic(broker, topic)})")
-        return records
-
-    check_integer("count", count, 0)
-    where = repr(topic) if partition is None else f"{topic!r} partition {partition}"
-    return Condition(f"{count} record(s) in {where}", check)
-
-
-def is_stable(group_id: str, count: int | None) -> Condition[list[str]]:
-    def check(broker: Broker) -> list[str]:
-        group = get_group(broker, group_id)
-        members = members_of(group)
-        if group.state_name != ("Empty" if count == 0 else "Stable") or count not in (None, len(members)):
-            raise _NotYet(f"state {group.state_name} with {len(members)} member(s): {sorted(members.values())}")
-        return sorted(members)
-
-    check_integer("members", count, 0)
-    return Condition(f"group {group_id!r} to be stable" + ("" if count is None else f" with {count} member(s)"), check)
-
-
-def has_no_lag(group_id: str, topic: str | None) -> Condition[None]:
-    def check(broker: Broker) -> None:
-        lags = lag(broker, group_id, topic)
-        if not lags or any(lags.values()):
-            raise _NotYet(describe_lag(lags))
-
-    return Condition(f"group {group_id!r} to have no lag", check)
-
-
 class Wait(Generic[T]):
-    """One wait for a condition. Its timeout is in real time, and it continues across restarts."""
+    """One wait for `check` to stop raising `NotYet`. Its timeout is in real time, and it continues across restarts."""
 
     _result: T
 
-    def __init__(self, host: BrokerHost, condition: Condition[T], timeout: float) -> None:
+    def __init__(self, expected: str, check: Callable[[], T], timeout: float) -> None:
         check_seconds("timeout", timeout)
-        self._host = host
-        self._condition = condition
+        self._expected = expected
+        self._check = check
         self._timeout = timeout
 
     def block(self) -> T:
         __tracebackhide__ = True
         hint = ". This call blocked the running event loop; await its _async variant" if _is_in_asyncio() else ""
         for seconds in self._pauses(hint):
-            time.sleep(seconds)
+            select.select([], [], [], seconds)  # tests mock `time.sleep`; under gevent, other greenlets run
         return self._result
 
-    async def suspend(self) -> T:
+    async def suspend(self, process: ChildProcess) -> T:
         __tracebackhide__ = True
-        sleep = asyncio.sleep if _is_in_asyncio() else import_module("trio").sleep
+        wait_readable: Callable[[int], Awaitable[None]] = (
+            _wait_readable if _is_in_asyncio() else import_module("trio").lowlevel.wait_readable
+        )
         for seconds in self._pauses(""):
-            await sleep(seconds)
+            await process.sleep(seconds, wait_readable)
         return self._result
 
     def _pauses(self, hint: str) -> Iterator[float]:
         __tracebackhide__ = True
-        deadline = time.monotonic() + self._timeout
+        deadline = real_monotonic() + self._timeout
         while True:
-            started = time.monotonic()
-            seen = self._check()
-            if seen is None:
-                return
-            if started >= deadline:
-                raise WaitTimeout(
-                    f"expected {self._condition.expected} within {self._timeout:g} s, but saw {seen}{hint}"
-                )
-            yield max(POLL_SECONDS, time.monotonic() - started)  # an expensive check leaves the broker half its time
-
-    def _check(self) -> str | None:
-        with self._host.lock:
-            if not self._host.is_running:
-                return "a stopped broker"
+            started = real_monotonic()
             try:
-                self._result = self._host.call(self._condition.check)
-            except (_NotYet, GroupIdNotFound, UnknownTopicOrPartition) as seen:
-                return str(seen)
-        return None
+                self._result = self._check()
+                return
+            except NotYet as seen:
+                if started >= deadline:
+                    message = f"expected {self._expected} within {self._timeout:g} s, but saw {seen}{hint}"
+                    raise WaitTimeout(message) from None
+            yield max(POLL_SECONDS, real_monotonic() - started)  # an expensive check leaves the broker half its time
+
+
+async def _wait_readable(descriptor: int) -> None:
+    import asyncio
+
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        loop.remove_reader(descriptor)
 
 
 def _is_in_asyncio() -> bool:
     try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+        sys.modules["asyncio"].get_running_loop()
+    except (KeyError, RuntimeError):
         return False
     return True

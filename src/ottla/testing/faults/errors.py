@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.broker.fetch.plan import NOT_SENT
-from ottla.broker.partition import unknown_read
+from ottla.broker.fetch.plan import NOT_SENT, FetchEntry
+from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.entries import (
     TOPIC_ARRAYS,
@@ -31,6 +31,7 @@ from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseTopic
 from ottla.protocol.schema import Message
+from ottla.testing.faults.patches import Patch
 from ottla.testing.faults.targets import (
     EVERYTHING,
     Selector,
@@ -38,8 +39,8 @@ from ottla.testing.faults.targets import (
     partition_array,
 )
 
-Patch = Callable[[Any], None]
-"""Changes a handler's response in place."""
+Matches = Callable[[str | None, int | None], bool]
+"""Selects by topic and partition number."""
 
 _REQUEST_ERRORS: Final = (
     FetchSessionIdNotFound,
@@ -65,10 +66,16 @@ def inject(exchange: Exchange, request: Message, selector: Selector, error: Kafk
         if not isinstance(request, FetchRequest):
             return partial(_fail_metadata, version, selector, error)
         request.max_wait_ms = 0
-        return partial(_fail_fetch, broker, version, selector, error)
+        return partial(fail_reads, broker, version, selector.matches, error)
     if selector == EVERYTHING or not SERVED_APIS[exchange.header.api_key].is_divisible:
         return error_response(request, version, error)
-    selected = _extract(request, selector, broker)
+    return fail_part(exchange, request, selector.matches, error)
+
+
+def fail_part(exchange: Exchange, request: Message, matches: Matches, error: KafkaError) -> Patch | None:
+    """Remove the matching part of a divisible request, and return the patch that reports it, if it gets a response."""
+    broker, version = exchange.context.broker, exchange.header.api_version
+    selected = _extract(request, matches, broker)
     if getattr(request, "acks", None) == 0:
         exchange.closes_connection = True
         return None
@@ -80,24 +87,24 @@ def metadata_topics(response: MetadataResponse, version: int) -> list[MetadataRe
     return decode(MetadataResponse, version, encode(response, version)).topics
 
 
-def _extract(request: Message, selector: Selector, broker: Broker) -> Message:
+def _extract(request: Message, matches: Matches, broker: Broker) -> Message:
     """Move the selected topics and partitions out of `request`, into a copy of it."""
     selected = copy(request)
     for name, topics in arrays(request):
         if name in TOPIC_ARRAYS:
             for message, is_selected in ((selected, True), (request, False)):
-                parts = [_part_of(topic, selector, broker, is_selected) for topic in topics]
+                parts = [_part_of(topic, matches, broker, is_selected) for topic in topics]
                 setattr(message, name, [part for part in parts if part is not None])
     return selected
 
 
-def _part_of(topic: object, selector: Selector, broker: Broker, is_selected: bool) -> object:
+def _part_of(topic: object, matches: Matches, broker: Broker, is_selected: bool) -> object:
     """Return the selected or the unselected part of a topic element, or None if it is empty."""
     name, (field, partitions) = topic_of(topic, broker), partition_array(topic)
     if not partitions:
-        return topic if selector.matches(name, None) == is_selected else None
+        return topic if matches(name, None) == is_selected else None
     part = copy(topic)
-    kept = [partition for partition in partitions if selector.matches(name, partition_of(partition)) == is_selected]
+    kept = [partition for partition in partitions if matches(name, partition_of(partition)) == is_selected]
     setattr(part, field, kept)
     return part if kept else None
 
@@ -126,18 +133,22 @@ def _fail_metadata(version: int, selector: Selector, error: KafkaError, response
                     partition.leader_id = -1
 
 
-def _fail_fetch(broker: Broker, version: int, selector: Selector, error: KafkaError, response: FetchResponse) -> None:
+def fail_reads(broker: Broker, version: int, matches: Matches, error: KafkaError, response: FetchResponse) -> None:
     """Replace the selected reads, including idle ones that an incremental response omitted."""
     if response.error_code:
         return
     reads = dict(fetched_partitions(response))
     session = broker.fetch_sessions.find(response.session_id)
     for entry in list(reads if session is None else session.entries.values()):
-        if selector.matches(entry.topic, entry.partition):
+        if matches(entry.topic, entry.partition):
             if entry in reads:
                 reads[entry].release()
             reads[entry] = unknown_read(error)
             if session is not None:  # the next response must report the partition again
                 entry.sent_high_watermark = NOT_SENT
                 session.tracker.mark_changed(entry)
+    replace_reads(response, reads, version)
+
+
+def replace_reads(response: FetchResponse, reads: dict[FetchEntry, PartitionRead], version: int) -> None:
     response.responses = TopicsEncoder(list(reads), list(reads.values()), version).finish()

@@ -1,8 +1,26 @@
-"""The handle of an injected fault."""
+"""An injected fault and its effect."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Self
+
+from ottla.errors import KafkaError
+
+
+@dataclass(frozen=True, slots=True)
+class Effect:
+    """What a fault does to a request."""
+
+    error: KafkaError | None = None
+    disconnects: bool = False
+    drops_response: bool = False
+    delay_seconds: float = 0.0
+    throttle_ms: int = 0
+
+    @property
+    def is_failure(self) -> bool:
+        return self.error is not None or self.disconnects or self.drops_response
 
 
 class Fault:

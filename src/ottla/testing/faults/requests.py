@@ -4,30 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ottla.dialects.kafka.admission import Exchange, Interceptor
+from ottla.dialects.kafka.admission import Exchange
 from ottla.dialects.kafka.errors import CloseConnection
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.schema import Message
-from ottla.testing.faults.errors import Patch, inject, needs_target
-from ottla.testing.faults.fault import Fault
+from ottla.testing.faults.errors import inject, needs_target
+from ottla.testing.faults.fault import Effect, Fault
+from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import EVERYTHING, Selector, request_targets
-
-
-@dataclass(frozen=True, slots=True)
-class Effect:
-    """What a fault does to a request."""
-
-    error: KafkaError | None = None
-    disconnects: bool = False
-    drops_response: bool = False
-    delay_seconds: float = 0.0
-    throttle_ms: int = 0
-
-    @property
-    def is_failure(self) -> bool:
-        return self.error is not None or self.disconnects or self.drops_response
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,12 +29,12 @@ class Rule:
         return self.fault.is_active and self.api in (None, api_key)
 
 
-class RequestFaults(Interceptor):
+class RequestFaults(PatchingInterceptor):
     """Applies rules in order of creation. Delays add up, but a request or partition fails in only one way."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.rules: list[Rule] = []
-        self._patches: dict[Exchange, list[Patch]] = {}
 
     def allows_fast_path(self, context: RequestContext) -> bool:
         return not any(rule.covers(ApiKey.PRODUCE) for rule in self.rules)
@@ -81,17 +66,8 @@ class RequestFaults(Interceptor):
                 outcome = inject(exchange, request, rule.selector, error)
                 if outcome is None or isinstance(outcome, Message):
                     return outcome
-                self._patches.setdefault(exchange, []).append(outcome)
+                self.patch(exchange, outcome)  # where they overlap, the oldest fault wins
                 targets -= matched
                 if not targets:
                     break
         return None
-
-    def on_response(self, exchange: Exchange, response: Message | None) -> None:
-        for patch in reversed(self._patches.pop(exchange, [])):  # where they overlap, the oldest fault wins
-            if response is not None:
-                patch(response)
-
-    def on_disconnect(self, context: RequestContext) -> None:
-        for exchange in [exchange for exchange in self._patches if exchange.context is context]:
-            del self._patches[exchange]

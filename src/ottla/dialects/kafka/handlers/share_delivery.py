@@ -82,7 +82,7 @@ def acknowledge(request: ShareAcknowledgeRequest, context: RequestContext) -> St
         data = share_acknowledge.PartitionData(partition_index=partition_id[1])
         if (failure := acknowledged[partition_id]) is not None:
             data.error_code, data.error_message = failure.code, failure.message
-            _name_leader(context, partition_id, failure, data, response)
+            name_leader(context, partition_id, failure, data, response)
         return data
 
     for topic_id, rows in (yield from _by_topic(acknowledged, row, context)).items():
@@ -173,7 +173,7 @@ def _fetch_row(
     row, result = share_fetch.PartitionData(partition_index=partition_id[1], records=b""), results.get(partition_id)
     if isinstance(result, KafkaError):
         row.error_code, row.error_message = result.code, result.message
-        _name_leader(context, partition_id, result, row, response)
+        name_leader(context, partition_id, result, row, response)
     elif result is not None:
         row.records = result.records
         row.acquired_records = [
@@ -182,7 +182,7 @@ def _fetch_row(
         ]
     if (failure := acknowledged.get(partition_id)) is not None:
         row.acknowledge_error_code, row.acknowledge_error_message = failure.code, failure.message
-        _name_leader(context, partition_id, failure, row, response)
+        name_leader(context, partition_id, failure, row, response)
     return row
 
 
@@ -240,7 +240,7 @@ def _by_topic(
     return topics
 
 
-def _name_leader(
+def name_leader(
     context: RequestContext,
     partition_id: PartitionId,
     error: KafkaError,

@@ -1,0 +1,49 @@
+"""The conditions that a test can wait for. Each returns its result or raises `NotYet`."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Callable
+from typing import TypeVar
+
+from ottla.broker.broker import Broker
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
+from ottla.testing.coordinators import describe_lag, get_group, lag, members_of
+from ottla.testing.host import BrokerHost
+from ottla.testing.topics import describe_topic, read_topic
+from ottla.testing.waiting import NotYet
+
+T = TypeVar("T")
+
+
+def check(host: BrokerHost, condition: Callable[[Broker], T]) -> T:
+    with host.lock:
+        if not host.is_running:
+            raise NotYet("a stopped broker")
+        try:
+            return host.call(condition)
+        except (GroupIdNotFound, UnknownTopicOrPartition) as error:
+            raise NotYet(str(error)) from None
+
+
+def has_records(broker: Broker, topic: str, count: int, partition: int | None) -> list[ConsumerRecord]:
+    records = read_topic(broker, topic, partition)
+    if len(records) < count:
+        values = reprlib.repr([record.value for record in records])
+        raise NotYet(f"{len(records)}: {values} ({describe_topic(broker, topic)})")
+    return records
+
+
+def is_stable(broker: Broker, group_id: str, count: int | None) -> list[str]:
+    group = get_group(broker, group_id)
+    members = members_of(group)
+    if group.state_name != ("Empty" if count == 0 else "Stable") or count not in (None, len(members)):
+        raise NotYet(f"state {group.state_name} with {len(members)} member(s): {sorted(members.values())}")
+    return sorted(members)
+
+
+def has_no_lag(broker: Broker, group_id: str, topic: str | None) -> None:
+    lags = lag(broker, group_id, topic)
+    if not lags or any(lags.values()):
+        raise NotYet(describe_lag(lags))

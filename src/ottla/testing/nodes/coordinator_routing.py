@@ -1,0 +1,93 @@
+"""Names the coordinator of each group and transactional id, and fails their requests on the other nodes."""
+
+from __future__ import annotations
+
+from copy import copy
+from functools import partial
+from typing import Any, Final
+
+from ottla.dialects.kafka.admission import Exchange
+from ottla.dialects.kafka.error_responses import error_response
+from ottla.dialects.kafka.handlers.find_coordinator import TRANSACTION
+from ottla.errors import NotCoordinator
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.messages.list_groups import ListGroupsResponse
+from ottla.protocol.messages.list_transactions import ListTransactionsResponse
+from ottla.protocol.schema import Message
+from ottla.testing.faults.patches import PatchingInterceptor
+from ottla.testing.faults.targets import arrays
+from ottla.testing.nodes.topology import CoordinatorKey, Topology
+
+_GROUP_FIELDS: Final = ("group_id", "groups", "group_ids", "groups_names")
+_TRANSACTION_FIELDS: Final = ("transactional_id", "transactional_ids", "v3_and_below_transactional_id")
+_FOR_TRANSACTION_COORDINATOR: Final = (
+    ApiKey.INIT_PRODUCER_ID,
+    ApiKey.ADD_PARTITIONS_TO_TXN,
+    ApiKey.ADD_OFFSETS_TO_TXN,
+    ApiKey.END_TXN,
+    ApiKey.DESCRIBE_TRANSACTIONS,
+)
+_NOT_FOR_GROUP_COORDINATOR: Final = (
+    ApiKey.SHARE_FETCH,
+    ApiKey.SHARE_ACKNOWLEDGE,
+    *range(ApiKey.INITIALIZE_SHARE_GROUP_STATE, ApiKey.READ_SHARE_GROUP_STATE_SUMMARY + 1),
+)
+"""The exceptions among the other APIs that name a group."""
+
+
+class CoordinatorRouting(PatchingInterceptor):
+    def __init__(self, topology: Topology) -> None:
+        super().__init__()
+        self._topology = topology
+
+    def on_request(self, exchange: Exchange) -> Message | None:
+        request, header = exchange.request, exchange.header
+        if request is None or header.api_key in _NOT_FOR_GROUP_COORDINATOR:
+            return None
+        is_transaction = header.api_key in _FOR_TRANSACTION_COORDINATOR
+        is_here = partial(self._is_here, exchange, is_transaction=is_transaction)
+        for field in _TRANSACTION_FIELDS if is_transaction else _GROUP_FIELDS:
+            value = getattr(request, field, None)
+            if isinstance(value, list) and not all(map(is_here, value)):
+                misdirected = copy(request)
+                setattr(misdirected, field, [item for item in value if not is_here(item)])
+                setattr(request, field, list(filter(is_here, value)))
+                self.patch(
+                    exchange, partial(_extend, error_response(misdirected, header.api_version, NotCoordinator()))
+                )
+            elif isinstance(value, str) and value and not is_here(value):
+                return error_response(request, header.api_version, NotCoordinator())
+        return None
+
+    def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        super().on_response(exchange, response)
+        if isinstance(response, FindCoordinatorResponse):
+            self._name_coordinators(exchange, response)
+        elif isinstance(response, ListGroupsResponse):
+            response.groups = [one for one in response.groups if self._is_here(exchange, one, is_transaction=False)]
+        elif isinstance(response, ListTransactionsResponse):
+            response.transaction_states = [
+                one
+                for one in response.transaction_states
+                if self._is_here(exchange, one.transactional_id, is_transaction=True)
+            ]
+
+    def _is_here(self, exchange: Exchange, item: Any, *, is_transaction: bool) -> bool:
+        key = CoordinatorKey(item if isinstance(item, str) else item.group_id, is_transaction)
+        return self._topology.coordinator(key) == self._topology.node_of(exchange.context)
+
+    def _name_coordinators(self, exchange: Exchange, response: FindCoordinatorResponse) -> None:
+        request = exchange.request
+        assert isinstance(request, FindCoordinatorRequest)
+        entries: list[Any] = [response, *response.coordinators]
+        for entry in entries:
+            if entry.host:
+                key = CoordinatorKey(getattr(entry, "key", request.key), request.key_type == TRANSACTION)
+                endpoint = self._topology.endpoints[self._topology.coordinator(key), exchange.context.listener_name]
+                entry.node_id, entry.port = endpoint.node_id, endpoint.port
+
+
+def _extend(failed: Message, response: Message) -> None:
+    for name, entries in arrays(failed):
+        getattr(response, name).extend(entries)

@@ -1,0 +1,101 @@
+"""The main program of the child process: serves each channel on a thread, until the parent is gone."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+import logging
+import os
+import signal
+import socket
+import threading
+import time
+import traceback
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing, suppress
+from typing import Any, Final
+
+from ottla.testing.process.channel import CONTROL_DESCRIPTOR, Channel
+from ottla.testing.service import BrokerService
+
+PARENT_CHECK_SECONDS: Final = 0.25
+CLEANUP_SECONDS: Final = 5
+
+
+class Brokers:
+    """The brokers of the parent process, by number."""
+
+    def __init__(self) -> None:
+        self._services: dict[int, BrokerService] = {}
+        self._numbers = itertools.count()
+
+    def create(self, arguments: Sequence[Any], unused: Iterable[int]) -> int:
+        for number in unused:
+            if not self._services[number].is_running():  # otherwise clients may still use its address
+                self._services.pop(number).close()
+        number = next(self._numbers)
+        self._services[number] = BrokerService(*arguments)
+        return number
+
+    def call(self, number: int, method: str, *arguments: object) -> object:
+        return getattr(self._services[number], method)(*arguments)
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def is_in_use(self) -> bool:
+        return any(service.is_running() for service in list(self._services.values()))
+
+    def close(self) -> None:
+        with ExitStack() as stack:
+            for service in list(self._services.values()):
+                stack.callback(service.close)
+
+
+def main(parent_pid: int) -> None:
+    _close_inherited_descriptors()
+    gc.freeze()
+    gc.enable()
+    logging.lastResort = logging.NullHandler()
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with closing(Brokers()) as brokers, socket.socket(fileno=CONTROL_DESCRIPTOR) as control:
+        with suppress(KeyboardInterrupt):
+            _accept_channels(control, brokers, parent_pid)
+        signal.alarm(CLEANUP_SECONDS)  # ends the process even if a broker hangs
+    os._exit(0)  # the parent may be waiting, and finalizing the interpreter is slow
+
+
+def _close_inherited_descriptors() -> None:
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):
+            if descriptor > CONTROL_DESCRIPTOR and os.get_inheritable(descriptor):
+                os.close(descriptor)
+
+
+def _accept_channels(control: socket.socket, brokers: Brokers, parent_pid: int) -> None:
+    control.settimeout(PARENT_CHECK_SECONDS)
+    while os.getppid() == parent_pid:  # a fork of the parent may keep the socket open
+        with suppress(TimeoutError):
+            data, descriptors, _, _ = socket.recv_fds(control, 1, 1)
+            if not data:
+                return
+            for descriptor in descriptors:
+                channel = Channel(socket.socket(fileno=descriptor))
+                threading.Thread(target=_serve, args=(channel, brokers), daemon=True).start()
+
+
+def _serve(channel: Channel, brokers: Brokers) -> None:
+    with closing(channel), suppress(ConnectionError):
+        while True:
+            channel.send(_outcome(brokers, *channel.receive()))
+
+
+def _outcome(brokers: Brokers, method: str, arguments: Sequence[object]) -> tuple[object, Exception | None]:
+    try:
+        return getattr(brokers, method)(*arguments), None
+    except Exception as error:
+        if type(error).__module__ == "builtins" and not isinstance(error, ValueError | RuntimeError):
+            error.add_note(f"In the broker's process:\n{traceback.format_exc()}")  # not a mistake of the caller
+        return None, error

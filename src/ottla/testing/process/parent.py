@@ -1,0 +1,173 @@
+"""Starts the child process and calls the objects in it.
+
+A test may have patched threads, time, files, `os`, `socket` or `subprocess`, so this module uses none of them. Each
+call in progress has a channel of its own: calls need no lock, and an interrupted one just closes its channel.
+"""
+
+from __future__ import annotations
+
+import _socket
+import atexit
+import posix
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+from ottla.testing.process.channel import CONTROL_DESCRIPTOR, DESCRIPTOR, Channel, socket_pair
+
+_MAIN: Final = (
+    "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; "
+    "from ottla.testing.process.child import main; main(int(sys.argv[-1]))"
+)
+_IMPORT_ROOT: Final = __file__.rsplit("/", __name__.count(".") + 1)[0]
+_COMMAND: Final = [sys.executable, "-S", "-P", "-c", _MAIN, *map(str, sys.path), _IMPORT_ROOT]
+"""`-S` keeps out the tools that patch every interpreter from a `.pth` file or `sitecustomize`."""
+_ENVIRONMENT: Final = dict(posix.environ)
+_STDIN: Final = 0
+_STDOUT: Final = 1
+
+
+class ProcessEnded(RuntimeError):
+    """The child process no longer runs."""
+
+
+class ChildProcess:
+    """A process that serves the methods of `child.Brokers`, and exits when this one does."""
+
+    def __init__(self) -> None:
+        self._control, theirs = socket_pair()
+        self._idle: deque[Channel] = deque()
+        self.is_inherited = False
+        self.unused: deque[int] = deque()
+        """Brokers whose handles were garbage collected. A finalizer must not block, so they are released later."""
+        command = [*_COMMAND, str(posix.getpid())]
+        actions = [
+            (posix.POSIX_SPAWN_DUP2, theirs.fileno(), CONTROL_DESCRIPTOR),
+            *((posix.POSIX_SPAWN_OPEN, stream, "/dev/null", posix.O_RDWR, 0) for stream in (_STDIN, _STDOUT)),
+        ]
+        with closing(theirs):  # its own process group spares it from Ctrl-C, so that teardown still has a broker
+            self.pid = posix.posix_spawn(command[0], command, _ENVIRONMENT, file_actions=actions, setpgroup=0)
+
+    def call(self, method: str, /, *arguments: object) -> Any:
+        """Return a method's result, or raise its exception or `ProcessEnded`."""
+        __tracebackhide__ = True
+        with self._channel() as channel:
+            channel.send((method, arguments))
+            result, error = channel.receive()
+        if error is not None:
+            raise error
+        return result
+
+    async def sleep(self, seconds: float, wait_readable: Callable[[int], Awaitable[None]]) -> None:
+        """Sleep by the child's clock, because the timers of this process's event loop may be frozen."""
+        with self._channel() as channel:
+            channel.send(("sleep", (seconds,)))
+            await wait_readable(channel.fileno())
+            channel.receive()
+
+    def close(self) -> None:
+        """Have the process exit, and wait for it."""
+        self._close_channels()
+        with suppress(OSError), closing(self._control):
+            self._control.shutdown(_socket.SHUT_RDWR)  # a fork may hold a copy
+        with suppress(ChildProcessError):
+            posix.waitpid(self.pid, 0)
+
+    def after_fork(self) -> None:
+        """Leave the existing channels to the process that created them."""
+        self.is_inherited = True
+        self._close_channels()
+
+    def _close_channels(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+    @contextmanager
+    def _channel(self) -> Iterator[Channel]:
+        try:
+            channel = self._idle.pop()
+        except IndexError:
+            channel = self._new_channel()
+        try:
+            yield channel
+        except ConnectionError:
+            channel.close()
+            raise ProcessEnded(f"the broker's process ({self.pid}) has ended; create a new broker") from None
+        except BaseException:
+            channel.close()
+            raise
+        self._idle.append(channel)
+
+    def _new_channel(self) -> Channel:
+        ours, theirs = socket_pair()
+        with closing(theirs), suppress(OSError):  # the channel reports it on first use
+            rights = (_socket.SOL_SOCKET, _socket.SCM_RIGHTS, DESCRIPTOR.pack(theirs.fileno()))
+            self._control.sendmsg([b"\0"], [rights])
+        return Channel(ours)
+
+
+class RemoteBroker:
+    """Forwards method calls to a new `BrokerService` in the child process, which is started if necessary."""
+
+    _number: int | None = None
+
+    def __init__(self, *arguments: object) -> None:
+        self.process = _shared_process()
+        try:
+            self._number = self._create(arguments)
+        except ProcessEnded:  # an earlier test killed it
+            _discard(self.process)
+            self.process = _shared_process()
+            self._number = self._create(arguments)
+
+    def _create(self, arguments: tuple[object, ...]) -> int:
+        unused = []
+        with suppress(IndexError):
+            while True:
+                unused.append(self.process.unused.pop())
+        return int(self.process.call("create", arguments, unused))
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        if method.startswith("_"):
+            raise AttributeError(method)
+        return partial(self.process.call, "call", self._number, method)
+
+    def __del__(self) -> None:
+        if self._number is not None:
+            self.process.unused.append(self._number)
+
+
+_processes: Final[list[ChildProcess]] = []
+
+
+def _shared_process() -> ChildProcess:
+    if not _processes or _processes[-1].is_inherited:
+        _processes.append(ChildProcess())
+    return _processes[-1]
+
+
+def _discard(process: ChildProcess) -> None:
+    with suppress(ValueError):  # another thread was first
+        _processes.remove(process)
+        process.close()
+
+
+def _after_fork() -> None:
+    for process in _processes:
+        process.after_fork()
+
+
+def _at_exit() -> None:
+    """Reap the child, unless a later exit handler may still use one of its brokers."""
+    for process in [process for process in _processes if not process.is_inherited]:
+        with suppress(ProcessEnded):
+            if process.call("is_in_use"):
+                continue
+        _discard(process)
+
+
+posix.register_at_fork(after_in_child=_after_fork)
+atexit.register(_at_exit)

@@ -1,0 +1,96 @@
+"""The server of a test broker."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.values import ConfigError
+from ottla.dialects.kafka.dialect import KafkaDialect
+from ottla.dialects.kafka.router import Router
+from ottla.engines.local import LocalEngine
+from ottla.server import Server
+from ottla.testing.faults.disk import ScratchDisk
+from ottla.testing.nodes.topology import Topology
+from ottla.testing.time_travel import OffsetClock
+from ottla.testing.versions.cap import VersionCap
+
+if TYPE_CHECKING:
+    from ottla.testing.nodes.node_set import NodeSet
+
+DRAIN_SECONDS: Final = 0.2
+QUIET_ITERATIONS: Final = 20
+"""Event-loop iterations without a due timer after which chains of callbacks are taken to have ended."""
+MAX_ITERATIONS: Final = 2000
+"""Ends the wait for those if clients keep the broker busy."""
+
+
+class ControlledServer(Server):
+    """A server that can crash, catch up with a clock jump, and pose as several nodes or an older Kafka."""
+
+    def __init__(
+        self, config: BrokerConfig, clock: OffsetClock, disk: ScratchDisk, topology: Topology, cap: VersionCap | None
+    ) -> None:
+        super().__init__(config, clock=clock, filesystem=disk)
+        self._topology = topology
+        self._cap = cap
+        self.nodes: NodeSet | None = None
+
+    async def start(self) -> None:
+        await super().start()
+        if self.nodes is not None:
+            for node_id in sorted(self._topology.stopped):
+                await self.nodes.stop(node_id)
+
+    async def _open(self) -> None:
+        await super()._open()
+        if self._cap is not None:
+            self._cap.install(self._find_router())
+        if self._topology.count > 1:
+            from ottla.testing.nodes.node_set import NodeSet
+
+            self.nodes = NodeSet(self, self._topology)
+            await self.nodes.open(self._find_router())
+
+    def _find_router(self) -> Router:
+        """All Kafka listeners share one, below their layers of security."""
+        dialects = [listener.dialect for listener in self.listeners]
+        if (secure := self.secure_listeners) is not None:
+            dialects += [*(tls.inner for tls in secure.tls.values()), *(sasl.kafka for sasl in secure.sasl.values())]
+        for dialect in dialects:
+            if isinstance(dialect, KafkaDialect):
+                return dialect.router
+        raise ConfigError("several brokers and older API versions need a listener for Kafka's protocol")
+
+    @property
+    def _local_engine(self) -> LocalEngine:
+        assert isinstance(self._engine, LocalEngine), "an embedded broker stores its data on the local disk"
+        return self._engine
+
+    async def shut_down(self, *, crash: bool) -> None:
+        for listener in self.listeners:
+            listener.stop_accepting()
+        await asyncio.sleep(0)  # connections that were just accepted register with their listener
+        if crash:
+            await asyncio.gather(*(listener.abort() for listener in self.listeners))
+            self._local_engine.abandon()
+        await self.stop(DRAIN_SECONDS)
+
+    async def settle(self) -> None:
+        """Run due timers and wait for the work that they start."""
+        quiet = 0
+        for _ in range(MAX_ITERATIONS):
+            quiet = 0 if self.timers.run_due(self.clock.monotonic()) else quiet + 1
+            if quiet == QUIET_ITERATIONS:
+                break
+            await self._local_engine.wait_until_idle()
+            await asyncio.sleep(0)
+
+    async def jump(self, clock: OffsetClock, seconds: float) -> None:
+        clock.offset_seconds += seconds
+        self.timers.call_at(-1.0, lambda: None)  # re-arms the loop's timer, which did not jump
+        await self.settle()
+        for _ in range(2):  # the first pass only discovers the compacted logs that are not open
+            self._local_engine.run_maintenance()
+            await self.settle()

@@ -1,0 +1,251 @@
+"""`BrokerService`: what `EmbeddedBroker` and `ottla run` can do with a broker, in the broker's own process."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.config.values import ConfigError
+from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.records.record import Record
+from ottla.testing import conditions, coordinators, topics
+from ottla.testing.api_names import find_selectable_api
+from ottla.testing.arguments import to_properties
+from ottla.testing.faults.fault import Effect, Fault
+from ottla.testing.faults.requests import RequestFaults, Rule
+from ottla.testing.faults.targets import Selector
+from ottla.testing.host import BrokerHost
+from ottla.testing.nodes.topology import CoordinatorKey
+from ottla.testing.options import Location, Login, Options
+from ottla.testing.process.surroundings import Surroundings
+from ottla.testing.received import ReceivedRequest
+from ottla.testing.report import format_report
+from ottla.testing.settings import DEFAULT_SETTINGS
+from ottla.testing.snapshot import Files, read_files, replace_files
+
+_DIRECTORY_SETTINGS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
+
+
+class BrokerService:
+    """Any thread may call it. Arguments are positional, and they and the results can be pickled.
+
+    `EmbeddedBroker` and `FaultInjector` document the methods, and have checked the types of their arguments.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._host = BrokerHost(options)
+        self._owns_data = True
+        self._scratch: TemporaryDirectory[str] | None = None
+        self._login: Login | None = None
+        self._properties: dict[str, str] = {}
+        self._request_faults = RequestFaults()
+        self._faults: list[Fault] = []
+
+    # -- life cycle --
+
+    def is_running(self) -> bool:
+        return self._host.is_running
+
+    def start(self, settings: Mapping[str, str | None], surroundings: Surroundings | None = None) -> Location:
+        with self._host.lock:
+            if surroundings is not None:
+                surroundings.adopt()
+            if self._scratch is None:
+                self._scratch = TemporaryDirectory(prefix="ottla-test-")
+                try:
+                    self._configure(settings, Path(self._scratch.name))
+                    self._host.start(self._properties)
+                except BaseException:
+                    self.close()
+                    raise
+            elif not self._host.is_running:
+                self._host.start(self._properties)
+            return Location(self._host.addresses, self._host.directory, self._login)
+
+    def _configure(self, overrides: Mapping[str, str | None], scratch: Path) -> None:
+        self._owns_data = not any(map(overrides.get, _DIRECTORY_SETTINGS))
+        if self._options.brokers > 1 and not self._owns_data:  # its metadata would name nodes that do not exist
+            raise ConfigError("several brokers need a temporary directory; remove the log.dirs setting")
+        settings = dict(DEFAULT_SETTINGS)
+        if self._options.password is not None:
+            from ottla.security.development import create_setup  # imports cryptography, which is slow
+
+            setup = create_setup(scratch / "security", port=0, password=self._options.password)
+            self._login = Login(setup.client, setup.librdkafka, setup.authority.certificate)
+            settings |= setup.server
+        settings |= overrides
+        if not settings.get("log.dirs") and not settings.get("log.dir"):
+            settings["log.dirs"] = scratch / "data"
+        self._properties = to_properties(settings)
+
+    def stop(self, crash: bool) -> None:
+        self._host.stop(crash=crash)
+
+    def restart(self, crash: bool, settings: Mapping[str, str | None], surroundings: Surroundings) -> Location:
+        with self._host.lock:
+            self.stop(crash)
+            return self.start(settings, surroundings)
+
+    def close(self) -> None:
+        with self._host.lock:
+            try:
+                self.stop(crash=self._owns_data)  # data that is about to be deleted needs no clean shutdown
+            finally:
+                self._host.release_ports()
+                if self._scratch is not None:
+                    self._scratch.cleanup()
+                    self._scratch = None
+
+    def snapshot(self) -> tuple[Files, float]:
+        with self._host.lock:
+            directory = self._temporary_data()
+            self.stop(crash=False)
+            files = read_files(directory)
+            self._host.start(self._properties)
+            return files, self._host.clock.offset_seconds
+
+    def restore(self, files: Files, advanced_seconds: float) -> None:
+        with self._host.lock:
+            directory = self._temporary_data()
+            self.stop(crash=True)
+            replace_files(directory, files)
+            self._host.reset(advanced_seconds)
+            self.clear_faults()
+            self._host.start(self._properties)
+
+    def _temporary_data(self) -> Path:
+        if not self._owns_data:
+            raise RuntimeError("snapshot, restore and reset need a temporary directory; remove the log.dirs setting")
+        if self._scratch is None:
+            raise RuntimeError("the broker has not started; use it in a `with` block or call start()")
+        return Path(self._host.directory)
+
+    # -- time --
+
+    def now_ms(self) -> int:
+        return self._host.clock.wall_ms()
+
+    def advance(self, seconds: float) -> None:
+        self._host.advance(seconds)
+
+    # -- data --
+
+    def create_topic(self, name: str, partitions: int | None, replicas: int | None, configs: Mapping[str, str]) -> None:
+        self._host.run(lambda broker: topics.create_topic(broker, name, partitions, replicas, configs))
+
+    def topics(self) -> list[str]:
+        return self._host.call(topics.user_topics)
+
+    def produce(self, topic: str, partition: int | None, timestamp_ms: int | None, *content: Any) -> ConsumerRecord:
+        record = Record(0, self.now_ms() if timestamp_ms is None else timestamp_ms, *content)
+        return self._host.run(lambda broker: topics.append(broker, topic, partition, record))
+
+    def records(self, topic: str, partition: int | None, uncommitted: bool) -> list[ConsumerRecord]:
+        return self._host.call(lambda broker: topics.read_topic(broker, topic, partition, uncommitted=uncommitted))
+
+    def lag(self, group: str, topic: str | None) -> dict[TopicPartition, int]:
+        return self._host.call(lambda broker: coordinators.lag(broker, group, topic))
+
+    def report(self) -> str:
+        return format_report(self._host, self._listed_faults())
+
+    def check_records(self, topic: str, count: int, partition: int | None) -> list[ConsumerRecord]:
+        return conditions.check(self._host, lambda broker: conditions.has_records(broker, topic, count, partition))
+
+    def check_stable(self, group: str, members: int | None) -> list[str]:
+        return conditions.check(self._host, lambda broker: conditions.is_stable(broker, group, members))
+
+    def check_no_lag(self, group: str, topic: str | None) -> None:
+        conditions.check(self._host, lambda broker: conditions.has_no_lag(broker, group, topic))
+
+    # -- requests --
+
+    def requests(
+        self, api: str, topic: str | None, partition: int | None, client_id: str | None, node_id: int | None
+    ) -> list[ReceivedRequest]:
+        selector = Selector(topic, partition)
+        key = None if api == "*" else find_selectable_api(api, selector)
+        if node_id is not None:
+            self._host.topology.check_known(node_id)
+        return self._host.request_log.select(key, selector, client_id, node_id)
+
+    def clear_requests(self) -> None:
+        self._host.request_log.clear()
+
+    # -- nodes --
+
+    def leader(self, topic: str, partition: int) -> int:
+        return self._host.call(lambda broker: topics.describe_partition(broker, topic, partition).leader)
+
+    def move_leader(self, topic: str, partition: int, to: int | None) -> int:
+        return self._host.change_nodes(lambda nodes: nodes.move_leader(TopicPartition(topic, partition), to))
+
+    def coordinator(self, name: str, is_transaction: bool) -> int:
+        return self._host.call(lambda _: self._host.topology.coordinator(CoordinatorKey(name, is_transaction)))
+
+    def move_coordinator(self, name: str, is_transaction: bool, to: int | None) -> int:
+        return self._host.change_nodes(lambda nodes: nodes.move_coordinator(CoordinatorKey(name, is_transaction), to))
+
+    def stop_node(self, node_id: int) -> None:
+        self._host.change_nodes(lambda nodes: nodes.stop(node_id))
+
+    def start_node(self, node_id: int) -> None:
+        self._host.change_nodes(lambda nodes: nodes.start(node_id))
+
+    # -- faults, which are identified by number --
+
+    def add_fault(
+        self, fault: Fault, effect: Effect, api: str, topic: str | None, partition: int | None, client_id: str | None
+    ) -> int:
+        selector = Selector(topic, partition)
+        key = None if api == "*" and effect.error is None else find_selectable_api(api, selector)
+        rule = Rule(fault, key, client_id, selector, effect)
+        with self._host.lock:
+            self._request_faults.rules.append(rule)
+            self._host.intercept(self._request_faults)
+            if rule.covers(ApiKey.FETCH) and self._host.is_running:
+                # A fetch that is already waiting would deliver the next records in spite of the fault.
+                self._host.call(lambda broker: broker.fetches.finish_all())
+            return self._register(fault)
+
+    def fill_disk(self, fault: Fault) -> int:
+        with self._host.lock:
+            self._host.disk_faults.append(fault)
+            return self._register(fault)
+
+    def _register(self, fault: Fault) -> int:
+        self._faults.append(fault)
+        return len(self._faults) - 1
+
+    def fault(self, number: int) -> Fault:
+        return self._faults[number]
+
+    def set_hits(self, number: int, hits: int) -> None:
+        self._faults[number].hits = hits
+
+    def remove_fault(self, number: int) -> None:
+        self._faults[number].remove()
+
+    def fault_numbers(self) -> list[int]:
+        with self._host.lock:
+            return [self._faults.index(fault) for fault in self._listed_faults()]
+
+    def clear_faults(self) -> None:
+        for fault in self._listed_faults():
+            fault.remove()
+        self._request_faults.rules = []
+        self._host.disk_faults.clear()
+
+    def _listed_faults(self) -> list[Fault]:
+        return [*(rule.fault for rule in self._request_faults.rules), *self._host.disk_faults]
+
+    def expel_member(self, group: str, member_id: str | None, client_id: str | None) -> list[str]:
+        return self._host.run(lambda broker: coordinators.expel(broker, group, member_id, client_id))
+
+    def fence_producer(self, transactional_id: str) -> None:
+        self._host.run(lambda broker: coordinators.fence(broker, transactional_id))

@@ -1,0 +1,1 @@
+"""Makes a test broker offer the API versions of an older Kafka."""
