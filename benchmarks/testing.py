@@ -2,8 +2,8 @@
 
     python -m benchmarks.testing [--tests 1000]
 
-Needs an installed Ottla. The targets are 40 ms for the fixture, 300 ms for a group's first record, no leak, and 10 ms
-for a pytest run that does not use the plugin.
+Needs an installed Ottla. The targets are 25 ms for the fixture, 0.5 s for the first broker, 300 ms for a group's
+first record, no leak, and 10 ms for a pytest run that does not use the plugin. Leaks are counted in /proc, on Linux.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections import defaultdict
 from pathlib import Path
@@ -37,6 +36,13 @@ def test_it(ottla_broker, number):
         producer.send("t", b"x")
     assert len(ottla_broker.records("t")) == 1
 """
+FIRST_BROKER: Final = """
+import time, pytest
+started = time.perf_counter()
+from ottla.testing import EmbeddedBroker
+with EmbeddedBroker():
+    print(time.perf_counter() - started)
+"""
 LOAD_PLUGIN: Final = """
 import time, pytest
 from importlib.metadata import distribution
@@ -57,14 +63,24 @@ class Recorder:
 
     def __init__(self) -> None:
         self.seconds: dict[str, float] = defaultdict(float)
-        self.resources: list[tuple[int, int, int]] = []
+        self.resources: list[tuple[int, ...]] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.when != "call":
             self.seconds[report.nodeid] += report.duration
         if report.when == "teardown":
-            files = os.listdir(tempfile.gettempdir())
-            self.resources.append((threading.active_count(), len(os.listdir("/dev/fd")), len(files)))
+            self.resources.append(resources_in_use())
+
+
+def resources_in_use() -> tuple[int, ...]:
+    """Count the processes, threads, descriptors and temporary files of pytest and its child, and the child's KiB."""
+    children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
+    threads, descriptors = (
+        sum(len(os.listdir(f"/proc/{pid}/{kind}")) for pid in ["self", *children]) for kind in ("task", "fd")
+    )
+    pages = sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in children)
+    files = len(os.listdir(tempfile.gettempdir()))
+    return len(children), threads, descriptors, files, pages * os.sysconf("SC_PAGE_SIZE") // 1024
 
 
 def run_suite(count: int) -> Recorder:
@@ -95,13 +111,22 @@ def main() -> None:
     parser.add_argument("--tests", type=int, default=1000, help="(%(default)s)")
     recorder = run_suite(parser.parse_args().tests)
     print(f"fixture set-up and teardown: {median(recorder.seconds.values()) * 1000:.1f} ms")
+    seconds = median(float(subprocess.check_output([sys.executable, "-c", FIRST_BROKER])) for _ in range(ROUNDS))
+    print(f"first broker, with imports and the child process: {seconds * 1000:.0f} ms")
     for protocol in ("classic", "consumer"):
         seconds = median(first_record_seconds(protocol) for _ in range(ROUNDS))
         print(f"first record, {protocol} protocol: {seconds * 1000:.0f} ms")
     seconds = median(float(subprocess.check_output([sys.executable, "-c", LOAD_PLUGIN])) for _ in range(ROUNDS))
     print(f"unused plugin: {seconds * 1000:.1f} ms of CPU")
-    leaks = [last - first for first, last in zip(recorder.resources[0], recorder.resources[-1], strict=True)]
-    print("leaked: {} threads, {} descriptors, {} files".format(*leaks))
+    tenth = max(1, len(recorder.resources) // 10)  # the minimum of several samples ignores threads that are exiting
+    early, late = (
+        map(min, zip(*part, strict=True)) for part in (recorder.resources[:tenth], recorder.resources[-tenth:])
+    )
+    *leaks, _ = (last - first for first, last in zip(early, late, strict=True))
+    print("leaked: {} processes, {} threads, {} descriptors, {} files".format(*leaks))
+    print(
+        "the child's MiB after each tenth:", *(sample[-1] // 1024 for sample in recorder.resources[tenth - 1 :: tenth])
+    )
     sys.exit(max(leaks) > 0)
 
 

@@ -1,7 +1,6 @@
 """A share consumer keeps the records that it is working through, and no others."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
@@ -58,7 +57,7 @@ def test_the_record_of_a_cancelled_poll_is_released(ottla_broker, monkeypatch):
 @pytest.fixture
 def clock(monkeypatch):
     clock = ManualClock()
-    monkeypatch.setattr(locks_module, "time", SimpleNamespace(monotonic=clock.monotonic))
+    monkeypatch.setattr(locks_module, "real_monotonic", clock.monotonic)
     return clock
 
 

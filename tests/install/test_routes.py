@@ -17,6 +17,20 @@ UV = f"{PYTHON} -m uv --quiet"
 CODECS = ("gzip", "snappy", "lz4", "zstd")
 VALUE = " ".join(f"record {number}" for number in range(10_000))
 """Longer than one block of snappy or LZ4."""
+NEIGHBOURS = ("fastapi==0.115.0", "aiofile==3.9.0", "pytest==8.3.0")
+"""Packages with upper bounds on our dependencies, and the oldest pytest."""
+LIBRARY_TESTS = ("tests/broker/runtime/test_async_fsync.py",)
+"""Without these, an incompatible caio would go unnoticed, because the broker falls back to threads."""
+FIXTURE_TEST = """
+import pytest
+from ottla.client import sync
+
+@pytest.mark.ottla(secure=True, brokers=3)
+def test_it(ottla_broker):
+    with sync.Producer(**ottla_broker.client_config("ottla")) as producer:
+        producer.send("t", b"x")
+    assert len(ottla_broker.records("t")) == 1
+"""
 
 
 @pytest.fixture
@@ -79,6 +93,12 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     run(f"{UV} venv --python {PYTHON} venv")
     run(f"{UV} pip install --python venv --resolution lowest-direct -r source/pyproject.toml")
     run(f"{UV} pip install --python venv --no-deps {ROOT}/build/wheels/*.whl && {UV} pip check --python venv")
+    run(f"{UV} pip install --python venv {' '.join(NEIGHBOURS)} && {UV} pip check --python venv")
+    assert "Usage" in run("ottla topics 2>&1 || true")
+    assert "No such option" in run("ottla topics list --wrong 2>&1 || true")
+    (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
+    assert "1 passed" in run("pytest -q test_it.py")
+    run(f"cd source && pytest -q -c /dev/null -pno:cacheprovider -o pythonpath=$PWD {' '.join(LIBRARY_TESTS)}")
     assert_works(run, tmp_path, "compiled build")
 
 

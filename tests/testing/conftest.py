@@ -1,4 +1,7 @@
+import os
 import socket
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import confluent_kafka
@@ -33,6 +36,23 @@ class Wire:
 
 
 @pytest.fixture
+def run_pytest(tmp_path):
+    """Run pytest outside the project, with Ottla's plugin and those that the arguments name."""
+
+    def run(source, *arguments, ini="[pytest]", launcher=("-m",)):
+        (tmp_path / "test_it.py").write_text(source)
+        (tmp_path / "pytest.ini").write_text(ini)
+        options = ["-q", "--strict-markers", "-pno:cacheprovider", "-pottla.testing.plugin", *arguments]
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+        environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+        command = [sys.executable, *launcher, "pytest", *options]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    return run
+
+
+@pytest.fixture
 def cleanup(ottla_broker):
     with ExitStack() as stack:
         yield stack
@@ -40,8 +60,8 @@ def cleanup(ottla_broker):
 
 @pytest.fixture
 def connect(ottla_broker, cleanup):
-    def create():
-        wire = Wire(ottla_broker.address)
+    def create(node_id=1):
+        wire = Wire(ottla_broker.nodes[node_id])
         cleanup.enter_context(wire.socket)
         return wire
 

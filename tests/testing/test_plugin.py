@@ -1,33 +1,6 @@
 """The plugin, the examples and the manual, each in a pytest run of its own."""
 
-import os
-import subprocess
-import sys
-from importlib.metadata import entry_points
-
-import pytest
-
 from tests.support.pages import ROOT, left_to
-
-PLUGIN = "ottla.testing.plugin"
-
-
-@pytest.fixture
-def run_pytest(tmp_path):
-    """Run pytest outside the project. The plugin is named only if Ottla's entry point is not installed."""
-
-    def run(source, *arguments, ini="[pytest]"):
-        (tmp_path / "test_it.py").write_text(source)
-        (tmp_path / "pytest.ini").write_text(ini)
-        plugin = [] if entry_points(group="pytest11", name=PLUGIN) else ["-p", PLUGIN]
-        options = ["-q", "--strict-markers", "-pno:cacheprovider", "-pno:hypothesispytest", *plugin, *arguments]
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-        command = [sys.executable, "-m", "pytest", *options]
-        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-        return done.stdout + done.stderr
-
-    return run
-
 
 SUITE = """
 import sys, pytest
@@ -73,7 +46,7 @@ def test_fixtures_settings_and_the_failure_report(run_pytest):
     output = run_pytest(SUITE, "--tb=short", ini="[pytest]\nottla_settings = num.partitions=2")
     for expected in (
         "1 failed, 6 passed, 2 errors",
-        "invalid marker",
+        "invalid marker: unknown option 'num_partitions'; did you mean 'num.partitions'",
         "cannot configure the shared",
         "orders: offsets 0..1, 0..0",
         "INVALID_RECORD on Produce: hits=1",
@@ -83,13 +56,13 @@ def test_fixtures_settings_and_the_failure_report(run_pytest):
 
 
 def test_the_examples_pass_under_xdist(run_pytest):
-    output = run_pytest("", "-n2", str(ROOT / "examples"))
+    output = run_pytest("", "-pxdist", "-pasyncio", "-panyio", "-n2", str(ROOT / "examples"))
     assert "\n6 passed" in output, output
 
 
 def test_the_manual(run_pytest):
-    blocks = left_to(ROOT / "docs/testing.md", "tests/testing/test_plugin.py::test_the_manual")
-    blocks += left_to(ROOT / "README.md", "tests/testing/test_plugin.py::test_the_manual")
+    pages = [ROOT / "README.md", ROOT / "docs/testing.md", *ROOT.glob("docs/testing/*.md")]
+    blocks = [block for page in pages for block in left_to(page, "tests/testing/test_plugin.py::test_the_manual")]
     source = "\n".join(block.text for block in blocks if block.language == "python")
     output = run_pytest(source, ini=next(block.text for block in blocks if block.language == "ini"))
     assert f"\n{source.count('def test_')} passed" in output, output

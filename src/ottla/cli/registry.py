@@ -136,7 +136,7 @@ def _report_error(error: click.ClickException | OSError | ValueError) -> int:
     if isinstance(error, ValueError):
         say_error(describe_invalid(error))
         return click.UsageError.exit_code
-    if isinstance(error, click.exceptions.NoArgsIsHelpError):
+    if isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):  # click 8.1 prints the help itself
         for line in error.format_message().splitlines():
             say(line)
     else:

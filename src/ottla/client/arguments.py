@@ -42,6 +42,8 @@ def flatten_partitions(arguments: Iterable[Partitions]) -> list[TopicPartition]:
 
 def as_headers(headers: HeadersLike) -> Headers:
     """Accept a dict or pairs, with bytes or text as values. Raises `TypeError`."""
+    if not hasattr(headers, "__iter__") and not hasattr(headers, "items"):
+        raise wrong_type("headers", headers, "a dict or a list of pairs")
     pairs = []
     for pair in headers.items() if hasattr(headers, "items") else headers:
         if not isinstance(pair, (tuple, list)) or len(pair) != 2:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
+import inspect
 import os
-import socket
+import selectors
 import sys
 import threading
 from collections import deque
@@ -12,7 +14,9 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
+
+from ottla.clock import real_monotonic
 
 T = TypeVar("T")
 
@@ -20,24 +24,78 @@ RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
 
 
-class _Loop(asyncio.SelectorEventLoop):
-    async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
+def _start_thread(function: Callable[[], object]) -> int:
+    """Start a daemon thread and return its id. `threading.Thread` is bypassed, because applications' tests mock it."""
+
+    def run() -> None:
+        sys.settrace(threading.gettrace())  # for debuggers and coverage
+        sys.setprofile(threading.getprofile())
+        function()
+
+    return _thread.start_new_thread(run, ())
+
+
+class _GreenSelector:
+    """Hides the loop while it waits, for when its thread is a greenlet.
+
+    asyncio records one running loop per real thread, so `asyncio.run` and Django's ORM would fail in other greenlets.
+    """
+
+    def __init__(self) -> None:
+        self._selector = selectors.DefaultSelector()
+        self._other_loop = asyncio._get_running_loop()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._selector, name)
+
+    def select(self, timeout: float | None) -> Any:
+        own_loop = asyncio._get_running_loop()
+        asyncio._set_running_loop(self._other_loop)
         try:
-            return await super().getaddrinfo(host, port, **options)
-        except RuntimeError:  # executors stop with the main thread, while other threads and atexit handlers still run
-            return socket.getaddrinfo(host, port, **options)
+            return self._selector.select(timeout)
+        finally:
+            self._other_loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(own_loop)
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """Keeps running while the application's tests freeze time or mock threads."""
+
+    def time(self) -> float:
+        return real_monotonic()
+
+    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+        """Use a thread per call, since only name lookups and logins need one."""
+        if executor is not None:
+            return super().run_in_executor(executor, func, *args)
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def work() -> None:
+            try:
+                future.set_result(func(*args))
+            except BaseException as error:
+                future.set_exception(error)
+
+        try:
+            _start_thread(work)
+        except RuntimeError:  # no thread starts once the interpreter runs its exit handlers
+            work()
+        return asyncio.wrap_future(future, loop=self)
 
 
 class LoopThread:
     """An event loop on a daemon thread."""
 
     def __init__(self) -> None:
-        self._loop = _Loop()
+        is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
+        self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else None)
         self._pid = os.getpid()
-        self._thread = threading.Thread(target=self._serve, name="ottla-client", daemon=True)
-        self._thread.start()
+        self._thread_id = _start_thread(self._serve)
 
     def _serve(self) -> None:
+        threading.current_thread().name = "ottla-client"
+        asyncio._set_running_loop(None)  # a greenlet sees that of its creator
         while True:
             with suppress(SystemExit, KeyboardInterrupt):  # raised by user code; its task passes it to the caller
                 self._loop.run_forever()
@@ -50,7 +108,7 @@ class LoopThread:
     @property
     def is_current(self) -> bool:
         """Whether the caller runs on the loop's thread."""
-        return threading.current_thread() is self._thread
+        return threading.get_ident() == self._thread_id and self.is_alive
 
     def check_usable(self) -> None:
         """Raise `RuntimeError` if waiting for the loop would hang."""

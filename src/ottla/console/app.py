@@ -6,14 +6,12 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from starlette.applications import Starlette
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Mount, Route
-from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from ottla.clock import Clock, SystemClock
@@ -22,6 +20,7 @@ from ottla.console.pages import brokers, groups, login, overview, records, secur
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.sessions import Sessions
 from ottla.console.settings import ConsoleSettings
+from ottla.console.static_files import static_routes
 from ottla.console.visit import Visit, cookie_name, url
 from ottla.errors import SaslAuthenticationFailed
 
@@ -77,7 +76,7 @@ class Console:
         self._sessions = Sessions(settings, self._clock)
         actions = dict.fromkeys(ACTIONS, _read_only) if settings.is_read_only else ACTIONS
         routes = [
-            Mount("/static", StaticFiles(directory=Path(__file__).with_name("static"))),
+            Mount("/static", routes=static_routes()),
             *(self._route(path, page, "GET") for path, page in VIEWS.items()),
             *(self._route(path, page, "GET", "POST") for path, page in actions.items()),
             self._route("/login", login.log_in, "GET", "POST"),

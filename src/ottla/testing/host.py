@@ -181,7 +181,11 @@ class BrokerHost:
             run = self._current_run()
             if run.server.nodes is None:
                 raise RuntimeError("this broker has one node; pass brokers=3 to the ottla marker or to EmbeddedBroker")
-            return run.thread.run(change(run.server.nodes))
+            run.disk.full = ()  # a real controller has a disk of its own
+            try:
+                return run.thread.run(change(run.server.nodes))
+            finally:
+                run.disk.full = self.disk_faults
 
     def _current_run(self) -> _Run:
         if self._run is None:

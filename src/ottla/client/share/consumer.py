@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Self
@@ -31,6 +30,7 @@ from ottla.client.validation import (
     hot_path,
     wrong_type,
 )
+from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType
 
 _log = logging.getLogger(__name__)
@@ -188,7 +188,7 @@ class ShareConsumer:
         self._check_open()
         if not self._member.membership.topics:
             raise NotAssigned("this consumer has no topics; call subscribe first")
-        deadline = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+        deadline = math.inf if timeout_ms is None else real_monotonic() + timeout_ms / 1000
         self._locks.demand += max_records
         self._locks.deadlines.append(deadline)
         try:

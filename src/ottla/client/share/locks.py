@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from typing import Final
 
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
+from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
 
 MAX_IDLE_SECONDS: Final = 300.0
@@ -38,7 +38,7 @@ class Lock:
 
     @property
     def is_expired(self) -> bool:
-        return time.monotonic() >= self.acquired_at + self.seconds
+        return real_monotonic() >= self.acquired_at + self.seconds
 
 
 class Locks:
@@ -56,7 +56,7 @@ class Locks:
         """Raised by the next poll."""
         self._held: dict[tuple[str, int, int], Lock] = {}
         self._buffer: deque[Lock] = deque()
-        self._active_at = self._polled_at = time.monotonic()
+        self._active_at = self._polled_at = real_monotonic()
         self._polls = 0
         self._was_poll_empty = True
         self._oldest_processed = math.inf
@@ -71,7 +71,7 @@ class Locks:
         return 0 if self._buffer or self.error else self.demand
 
     def add(self, lock: Lock) -> None:
-        lock.received_at = time.monotonic()
+        lock.received_at = real_monotonic()
         self._held[lock.record[:3]] = lock
         self._buffer.append(lock)
         self.changed.set()
@@ -95,7 +95,7 @@ class Locks:
 
     def take(self, max_records: int) -> list[ShareRecord]:
         """Hand out buffered records whose locks are still held, or raise a reported error."""
-        self._active_at = self._polled_at = time.monotonic()
+        self._active_at = self._polled_at = real_monotonic()
         self._polls += 1
         records: list[ShareRecord] = []
         while self._buffer and len(records) < max_records:
@@ -131,7 +131,7 @@ class Locks:
             return []
         if not self._was_poll_empty and not all(lock.is_buffered for lock in self._held.values()):
             return []  # the application is working through a backlog
-        cutoff = time.monotonic() - UNCLAIMED_SECONDS
+        cutoff = real_monotonic() - UNCLAIMED_SECONDS
         surplus = (lock for lock in self._held.values() if not lock.poll and lock.record.delivery_count == 1)
         return [lock for lock in surplus if max(self._polled_at, lock.received_at) <= cutoff]
 
@@ -141,7 +141,7 @@ class Locks:
         Records returned with or after one that is being processed are waiting for it. Earlier ones were passed over.
         """
         self.drop(lambda lock: lock.is_expired)
-        now = time.monotonic()
+        now = real_monotonic()
         oldest = min([self._oldest_processed, *(lock.poll for lock in self._held.values() if lock.block)])
         self._oldest_processed = math.inf
         if oldest < math.inf:

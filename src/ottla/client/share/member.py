@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
@@ -14,6 +13,7 @@ from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.share.locks import Lock, Locks
 from ottla.client.share.membership import PartitionId, ShareMembership
 from ottla.client.share.session import Acknowledgement, ShareSession
+from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
 
@@ -55,7 +55,7 @@ class ShareMember:
 
     async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[Lock]) -> dict[Lock, KafkaError]:
         """Send acknowledgements, even if cancelled, and return those that the broker did not confirm."""
-        sent_at = time.monotonic()
+        sent_at = real_monotonic()
         grouped: defaultdict[tuple[int, PartitionId], list[Lock]] = defaultdict(list)
         for lock in dict.fromkeys(locks):
             grouped[lock.node_id, lock.partition].append(lock)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -22,6 +21,7 @@ from ottla.client.errors import ClientClosed, about_partition, raise_error
 from ottla.client.share.locks import Lock, Locks
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
+from ottla.clock import real_monotonic
 from ottla.errors import (
     InvalidRecordState,
     KafkaError,
@@ -165,7 +165,7 @@ class ShareSession:
             return  # the demand may have changed
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
         self._in_session = set(self.partitions)
-        sent_at = time.monotonic()
+        sent_at = real_monotonic()
         # A fetch that outlasted the polls would lock records that nobody is waiting for.
         deadline = min(sent_at + (BUSY_WAIT_MS if self._locks else IDLE_WAIT_MS) / 1000, max(self._locks.deadlines))
         request = ShareFetchRequest(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,7 +25,7 @@ from ottla.client.validation import (
     conform,
     hot_path,
 )
-from ottla.clock import Clock
+from ottla.clock import Clock, real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 
@@ -213,13 +212,13 @@ class Consumer(Client[async_consumer.Consumer]):
         self._loop.check_usable()
         self._reject_listener()
         timeout_ms = poll_timeout_ms(timeout_ms)
-        started = time.monotonic()
+        started = real_monotonic()
         result: PolledT | None = None
         is_abandoned = False
 
         async def take() -> None:
             nonlocal result
-            waited_ms = int((time.monotonic() - started) * 1000)
+            waited_ms = int((real_monotonic() - started) * 1000)
             result = await poll(None if timeout_ms is None else max(0, timeout_ms - waited_ms))
             if is_abandoned:
                 self._rewind(result)

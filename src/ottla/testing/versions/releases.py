@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 CURRENT: Final = "4.4"
-CHANGES: Final[Mapping[str, Mapping[str, int | None]]] = {
+CHANGES: Final[Mapping[str, Mapping[str, int]]] = {
     "2.1": {"Produce": 7, "Fetch": 10, "ListOffsets": 4, "Metadata": 7, "OffsetCommit": 6, "OffsetFetch": 5,
             "FindCoordinator": 2, "JoinGroup": 3, "Heartbeat": 2, "LeaveGroup": 2, "SyncGroup": 2, "DescribeGroups": 2,
             "ListGroups": 2, "SaslHandshake": 1, "ApiVersions": 2, "CreateTopics": 3, "DeleteTopics": 3,
@@ -63,15 +63,15 @@ CHANGES: Final[Mapping[str, Mapping[str, int | None]]] = {
             "StreamsGroupHeartbeat": 0, "StreamsGroupDescribe": 0, "DescribeShareGroupOffsets": 1},
     "4.3": {"DescribeLogDirs": 5},
 }  # fmt: skip
-"""What each release changed; None if it stopped offering an API. Older releases need versions that 4.0 removed."""
+"""What each release changed. Older releases need versions that 4.0 removed."""
 
 
-def release_versions(name: str) -> dict[str, int | None] | None:
+def release_versions(name: str) -> dict[str, int] | None:
     """Return the highest version of each API in a release, or None for the current one. Raises `ValueError`."""
     release = re.sub(r"^(\d+\.\d+)\.\d+$", r"\1", name)
     if release == CURRENT:
         return None
-    versions: dict[str, int | None] = {}
+    versions: dict[str, int] = {}
     for known, changes in CHANGES.items():
         versions |= changes
         if known == release:
