@@ -78,3 +78,10 @@ def test_ctrl_c_reaches_the_command_once():
         terminal.readline()
         terminal.write(b"\x03")
     assert process.returncode == signal.SIGINT
+
+
+def test_several_nodes_allow_replicated_topics(capfd):
+    options = ["--brokers", "3", "--kafka-version", "3.9", "-o", "default.replication.factor=3", "-t", "orders"]
+    assert run_command(["run", *options, "printenv", "KAFKA_BOOTSTRAP_SERVERS"]) == 0
+    output = capfd.readouterr()
+    assert (len(set(output.out.strip().split(","))), output.err) == (3, "")

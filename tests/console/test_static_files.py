@@ -1,0 +1,12 @@
+from tests.support.pages import ROOT
+from tests.support.web import request, standalone_console
+
+
+def test_every_static_file_is_served_whole_and_revalidated(ottla_broker):
+    with standalone_console(ottla_broker.address) as console:
+        for path in (ROOT / "src/ottla/console/static").iterdir():
+            url = f"/static/{path.name}"
+            response = request(console, url, Range="bytes=0-1")
+            assert (response.status, response.text) == (200, path.read_text())
+            assert request(console, url, **{"If-None-Match": response.headers["etag"]}).status == 304
+        assert request(console, "/static/../app.py").status == 404
