@@ -5,6 +5,7 @@ import os
 import tempfile
 import threading
 import time
+from pathlib import Path
 
 import pytest
 
@@ -88,7 +89,7 @@ def test_nothing_leaks(tmp_path, monkeypatch):
             broker.reset()
         with pytest.raises(ConfigError, match=r"did you mean 'num\.partitions'"):
             EmbeddedBroker({"num.partition": 3}).start()
-        return {*threading.enumerate(), *os.listdir("/dev/fd")}
+        return [*threading.enumerate(), *os.listdir("/dev/fd"), *Path(f"/proc/{broker._process.pid}").glob("fd/*")]
 
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     assert len(use()) >= len(use())
@@ -98,6 +99,7 @@ def test_nothing_leaks(tmp_path, monkeypatch):
 def test_timeouts_and_mistakes_say_what_is_there(ottla_broker):
     broker = ottla_broker
     broker.produce("orders", "x")
+    broker.create_topic("table", configs={"cleanup.policy": "compact"})
     for message, mistake in {
         r"expected 2 record.* but saw 1: \[b'x'\]": lambda: broker.wait_for_records("orders", 2, timeout=0.01),
         "saw unknown topic 'order'; did you mean 'orders'": lambda: broker.wait_for_records("order", timeout=0),
@@ -105,6 +107,7 @@ def test_timeouts_and_mistakes_say_what_is_there(ottla_broker):
         "no partition 1": lambda: broker.produce("orders", "x", partition=1),
         "value has type dict": lambda: broker.produce("orders", {}),
         "did you mean 'retention.ms'": lambda: broker.create_topic("t", configs={"retention_ms": 1}),
+        "(?i)key|rejected": lambda: broker.produce("table", "x"),
         "exists": lambda: broker.create_topic("orders"),
         "did you mean 'confluent-kafka'": lambda: broker.client_config("confluent"),
         "seconds is -1": lambda: broker.advance(-1),
