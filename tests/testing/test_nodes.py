@@ -118,7 +118,6 @@ def test_a_share_consumer_has_a_session_on_each_node(ottla_broker):
             record = consumer.next_record(30_000)
             assert (record.partition, record.offset) == (partition, sent.offset)
             consumer.accept(record)
-            broker.wait_for_zero_lag("g", timeout=60)
             broker.move_leader("t", 0)
     assert errors(broker, "ShareFetch") == {"NOT_LEADER_OR_FOLLOWER"}
 

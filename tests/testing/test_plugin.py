@@ -43,7 +43,7 @@ def test_report(ottla_broker):
 
 
 def test_fixtures_settings_and_the_failure_report(run_pytest):
-    output = run_pytest(SUITE, "--tb=short", ini="[pytest]\nottla_settings = num.partitions=2")
+    output = run_pytest(SUITE, "--tb=short", ini="[pytest]\nottla_settings = num.partitions=2\nottla_kafka_version = 3.9")
     for expected in (
         "1 failed, 6 passed, 2 errors",
         "invalid marker: unknown option 'num_partitions'; did you mean 'num.partitions'",
@@ -53,6 +53,11 @@ def test_fixtures_settings_and_the_failure_report(run_pytest):
         "INVALID_RECORD for 'orders' partition 1",
     ):
         assert expected in output, output
+
+
+def test_a_misspelt_ini_option_fails_with_the_nearest_match(run_pytest):
+    output = run_pytest("def test_it(ottla_broker): ...", ini="[pytest]\nottla_broker = 3")
+    assert "did you mean 'ottla_brokers'" in output, output
 
 
 def test_the_examples_pass_under_xdist(run_pytest):

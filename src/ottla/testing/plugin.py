@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Generator, Iterator, Mapping
 from importlib import import_module
@@ -10,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from warnings import WarningMessage
+
     from ottla.testing.embedded import EmbeddedBroker
 
 __all__ = ["ottla_broker", "ottla_session_broker"]
@@ -17,6 +20,19 @@ __all__ = ["ottla_broker", "ottla_session_broker"]
 _MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None)"
 _OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
 _BROKERS: pytest.StashKey[list[EmbeddedBroker]] = pytest.StashKey()
+_INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version")
+_UNKNOWN_INI_OPTIONS: pytest.StashKey[list[str]] = pytest.StashKey()
+
+
+class _UnknownIniOptions:
+    """Collects misspelt options of ours, about which pytest only warns."""
+
+    def __init__(self, names: list[str]) -> None:
+        self._names = names
+
+    def pytest_warning_recorded(self, warning_message: WarningMessage) -> None:
+        if warning_message.category is pytest.PytestConfigWarning:
+            self._names += re.findall(r"^Unknown config option: (ottla\S*)", str(warning_message.message))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -28,6 +44,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"{_MARKER}: configure the ottla_broker fixture.")
+    config.pluginmanager.register(_UnknownIniOptions(config.stash.setdefault(_UNKNOWN_INI_OPTIONS, [])))
 
 
 @pytest.fixture
@@ -67,6 +84,10 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
 
 
 def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]:
+    from ottla.testing.arguments import unknown
+
+    for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
+        pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
     settings: dict[str, object] = {}
     if lines := config.getini("ottla_settings"):
         from ottla.config.broker_config import parse_overrides

@@ -1,1 +1,1 @@
-"""The child process that runs test brokers, beyond the reach of whatever a test patches."""
+"""The connection to the child process, which runs test brokers beyond the reach of whatever a test patches."""

@@ -20,7 +20,7 @@ from ottla.testing.process.channel import CONTROL_DESCRIPTOR, DESCRIPTOR, Channe
 
 _MAIN: Final = (
     "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; "
-    "from ottla.testing.process.child import main; main(int(sys.argv[-1]))"
+    "from ottla.testing.child import main; main(int(sys.argv[-1]))"
 )
 _IMPORT_ROOT: Final = __file__.rsplit("/", __name__.count(".") + 1)[0]
 _COMMAND: Final = [sys.executable, "-S", "-P", "-c", _MAIN, *map(str, sys.path), _IMPORT_ROOT]
