@@ -43,7 +43,9 @@ def test_report(ottla_broker):
 
 
 def test_fixtures_settings_and_the_failure_report(run_pytest):
-    output = run_pytest(SUITE, "--tb=short", ini="[pytest]\nottla_settings = num.partitions=2\nottla_kafka_version = 3.9")
+    output = run_pytest(
+        SUITE, "--tb=short", ini="[pytest]\nottla_settings = num.partitions=2\nottla_kafka_version = 3.9"
+    )
     for expected in (
         "1 failed, 6 passed, 2 errors",
         "invalid marker: unknown option 'num_partitions'; did you mean 'num.partitions'",
