@@ -138,13 +138,13 @@ class Acl(NamedTuple):
 
     def covers(self, name: str) -> bool:
         """Return whether the ACL's pattern matches a resource name."""
-        return name.startswith(self.name) if self.pattern is Pattern.PREFIXED else self.name in (name, WILDCARD)
+        return name.startswith(self.name) if self.pattern == Pattern.PREFIXED else self.name in (name, WILDCARD)
 
     def applies_to(self, principal: str, host: str, operation: Operation) -> bool:
         """Return whether the ACL allows or denies this operation by this client on the resources that it covers."""
         if self.principal not in (principal, EVERYONE):
             return False
-        is_implied = self.permission is Permission.ALLOW and _IMPLIED.get(self.operation) is operation
+        is_implied = self.permission == Permission.ALLOW and _IMPLIED.get(self.operation) == operation
         return (is_implied or self.operation in (operation, Operation.ALL)) and _host_matches(self.host, host)
 
 
@@ -164,7 +164,7 @@ class AclFilter(NamedTuple):
         return (
             self.principal in (None, acl.principal)
             and (
-                self.name is None or self.name == acl.name or (self.pattern is Pattern.MATCH and acl.covers(self.name))
+                self.name is None or self.name == acl.name or (self.pattern == Pattern.MATCH and acl.covers(self.name))
             )
             and self.resource in (Resource.ANY, acl.resource)
             and self.pattern in (Pattern.ANY, Pattern.MATCH, acl.pattern)
@@ -177,7 +177,7 @@ class AclFilter(NamedTuple):
 def deciding_acl(acls: Iterable[Acl], principal: str, host: str, operation: Operation) -> Acl | None:
     """Return which of a resource's ACLs decides an operation; None if none applies. A denial always wins."""
     applicable = (acl for acl in acls if acl.applies_to(principal, host, operation))
-    return min(applicable, key=lambda acl: acl.permission is Permission.ALLOW, default=None)
+    return min(applicable, key=lambda acl: acl.permission == Permission.ALLOW, default=None)
 
 
 def parse_super_users(text: str) -> frozenset[str]:

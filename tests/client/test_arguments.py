@@ -4,10 +4,14 @@ import asyncio
 import math
 from array import array
 from collections import namedtuple
+from decimal import Decimal
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from ottla import decode
+from ottla.acls import Acl, AclFilter, Operation
 from ottla.client import (
     ClientProperties,
     ConnectionSettings,
@@ -19,6 +23,7 @@ from ottla.client import (
     sync,
 )
 from ottla.client.admin import NewTopic
+from ottla.client.partitioner import partition_for_key
 from ottla.commitlog import CommitLog, read_log
 from ottla.errors import UnknownTopicOrPartition
 
@@ -87,7 +92,7 @@ def test_headers_are_stored_as_given_or_refused(ottla_broker):
         for headers in (("id", "42"), ["id"], {"id": 42}, [(b"id", b"42")]):
             with pytest.raises(TypeError, match="headers"):
                 producer.send("orders", b"", headers=headers)
-        for headers in ({"id": b"42"}, [["id", "42"]], zip(["id"], [b"42"], strict=True)):
+        for headers in ({"id": b"42"}, [map(str.strip, ["id", " 42"])], zip(["id"], [b"42"], strict=True)):
             producer.send("orders", b"", headers=headers)
     assert [record.headers for record in ottla_broker.records("orders")] == [(("id", b"42"),)] * 3
 
@@ -95,8 +100,9 @@ def test_headers_are_stored_as_given_or_refused(ottla_broker):
 def test_mistakes_that_would_only_show_in_the_background_are_refused(ottla_broker):
     with pytest.raises(ValueError, match="compression_level"):
         sync.Producer(ottla_broker.address, settings=ProducerSettings(compression_type="gzip", compression_level=12))
-    with pytest.raises(TypeError, match="never awaited"):
-        Consumer(ottla_broker.address, on_retry=asyncio.sleep)
+    for callback in (asyncio.sleep, partial(asyncio.sleep, 0)):
+        with pytest.raises(TypeError, match="never awaited"):
+            Consumer(ottla_broker.address, on_retry=callback)
 
 
 def test_only_a_producer_creates_topics_by_default(ottla_broker):
@@ -151,3 +157,45 @@ def test_a_fetch_limit_of_zero_still_returns_a_batch(ottla_broker):
     with sync.Consumer(ottla_broker.address, settings=settings) as consumer:
         consumer.assign_topics("orders")
         assert consumer.next_record(30_000).value == b"coffee"
+
+
+def test_settings_from_the_environment_or_a_parser_are_converted():
+    settings = ProducerSettings(
+        enable_idempotence="False", transaction_timeout_ms=None, max_block_ms=1e30, linger_ms=Decimal("0.1")
+    )
+    assert settings == ProducerSettings(enable_idempotence=False, max_block_ms=2**63 - 1, linger_ms=0.1)
+    assert ProducerSettings(enable_idempotence="true").enable_idempotence is True
+
+
+def test_duck_typed_topics_are_created(ottla_broker):
+    topic = SimpleNamespace(name="orders", partitions=2, replication_factor=1, configs=[], assignments=None)
+    with sync.Admin(ottla_broker.address) as admin:
+        assert admin.create_topics([topic])["orders"].partitions == 2
+
+
+def test_admin_refuses_what_a_broker_would_misread(ottla_broker):
+    with sync.Admin(ottla_broker.address) as admin:
+        with pytest.raises(TypeError, match="AclFilter"):
+            admin.acls.delete([()])
+        with pytest.raises(ValueError, match="empty"):
+            admin.users.set_password("ann", "")
+        with pytest.raises(ValueError, match="Stable"):
+            admin.groups.list_groups(states=["stabel"])
+
+
+def test_acls_match_with_plain_codes():
+    acl = Acl("User:ann", 3, 2, "pay", 4, 3)
+    assert acl.applies_to("User:ann", "::1", int(Operation.DESCRIBE))
+    assert AclFilter(name="payroll", pattern=2).matches(acl)
+
+
+def test_a_key_needs_a_positive_partition_count():
+    with pytest.raises(ValueError, match="partition_count"):
+        partition_for_key(b"key", -3)
+
+
+def test_a_misspelled_property_is_logged_once(caplog):
+    properties = ClientProperties({"isolation_level": "read_committed"})
+    properties.fetch_settings()
+    properties.cluster_settings()
+    assert caplog.text.count("did you mean isolation.level?") == 1

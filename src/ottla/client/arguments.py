@@ -5,13 +5,10 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from ottla.client.serializers import as_bytes
-from ottla.client.validation import (
-    conform,
-    wrong_type,
-)
+from ottla.client.validation import conform, wrong_type
 from ottla.config.values import INT32_MAX
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
@@ -46,9 +43,7 @@ def as_headers(headers: HeadersLike) -> Headers:
         raise wrong_type("headers", headers, "a dict or a list of pairs")
     pairs = []
     for pair in headers.items() if hasattr(headers, "items") else headers:
-        if not isinstance(pair, (tuple, list)) or len(pair) != 2:
-            raise wrong_type("an item of headers", pair, "a pair of name and value")
-        name, value = pair
+        name, value = pair if type(pair) is tuple and len(pair) == 2 else _as_pair(pair)
         if not isinstance(name, str):
             raise wrong_type("a name in headers", name, "a string")
         try:
@@ -56,6 +51,16 @@ def as_headers(headers: HeadersLike) -> Headers:
         except TypeError:
             raise wrong_type(f"headers[{name}]", value, "bytes, a string or None") from None
     return tuple(pairs)
+
+
+def _as_pair(header: object) -> tuple[Any, ...]:
+    if (
+        isinstance(header, Iterable)
+        and not isinstance(header, str | bytes | set | Mapping)
+        and len(pair := tuple(header)) == 2
+    ):
+        return pair
+    raise wrong_type("an item of headers", header, "a pair of name and value")
 
 
 def poll_timeout_ms(timeout_ms: float | None) -> int | None:

@@ -19,10 +19,7 @@ from ottla.client.connection import Connection, ConnectionSettings, Dialer, form
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
 from ottla.client.retry import Backoff, Reaction, reaction_to
-from ottla.client.validation import (
-    NON_NEGATIVE,
-    check_settings,
-)
+from ottla.client.validation import NON_NEGATIVE, check_settings
 from ottla.config.values import ConfigError
 from ottla.errors import (
     IllegalSaslState,

@@ -21,11 +21,7 @@ from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
 from ottla.client.trace import trace_request
-from ottla.client.validation import (
-    POSITIVE,
-    POSITIVE_INT32,
-    check_settings,
-)
+from ottla.client.validation import POSITIVE, POSITIVE_INT32, check_settings
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message

@@ -11,9 +11,7 @@ import socket
 import struct
 from collections.abc import Sequence
 
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import NetworkException, error_for_code
 
 
@@ -29,8 +27,8 @@ class LiteClient:
         timeout_seconds: How long a call waits without receiving data.
     """
 
-    def __init__(self, host: str, port: int, *, timeout_seconds: float | None = 10.0) -> None:
-        self._address = (host, port)
+    def __init__(self, host: str, port: int | str, *, timeout_seconds: float | None = 10.0) -> None:
+        self._address = (host, int(port))
         self._timeout_seconds = timeout_seconds
 
     def produce(self, topic: str, partition: int, values: Sequence[bytes]) -> int:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
@@ -25,6 +26,7 @@ from ottla.client.property_rules import superseded_by, why_unused
 from ottla.client.validation import conform
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
+from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
 
@@ -216,6 +218,20 @@ def canonical_name(name: str) -> str:
     return _ALIASES.get(name, name)
 
 
+def similar_property(name: str) -> str | None:
+    """Return the property of which `name` may be a misspelling."""
+    from difflib import get_close_matches
+
+    return next(iter(get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)), None)
+
+
+def _describe_unknown(name: str) -> str:
+    similar = similar_property(name)
+    if may_be_secret(name) and not similar:
+        return STRAY_LINE
+    return f"ignoring unsupported client property {name!r}" + (f"; did you mean {similar}?" if similar else "")
+
+
 def merge_properties(*sources: Mapping[str, object]) -> dict[str, str]:
     """Merge sources under their Java names. Later ones take precedence, and a value of None is skipped.
 
@@ -250,7 +266,7 @@ class ClientProperties:
 
     Attributes:
         ignored: The given names that this client does not support, or that `security.protocol` does not use.
-        warnings: Why security properties have no effect. `cluster_settings` logs them.
+        warnings: Why properties have no effect. The first call of a `*_settings` method logs them.
     """
 
     def __init__(self, *sources: Mapping[str, object]) -> None:
@@ -276,6 +292,8 @@ class ClientProperties:
         ]
         if protocol and protocol != texts["security.protocol"].upper():
             self.warnings.append(f"{protocol}:// has no effect with security.protocol={texts['security.protocol']}")
+        self.warnings += dict.fromkeys(_describe_unknown(name) for name in texts if name not in PROPERTIES)
+        self._unlogged = iter(self.warnings)
         self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
 
     @classmethod
@@ -300,11 +318,6 @@ class ClientProperties:
     def cluster_settings(self, defaults: ClusterSettings | None = None) -> ClusterSettings:
         """Return the `cluster` argument of a producer, consumer or admin client. Raises `ConfigError`."""
         defaults = defaults or ClusterSettings()
-        for warning in self.warnings:
-            _log.warning("%s", warning)
-        for name in self.ignored:
-            if name not in PROPERTIES and name.lower().startswith(("ssl", "sasl", "secur")):
-                _log.warning("%s is not a supported client property and has no effect", name)
         connection = replace(defaults.connection, **self._fields("connection"))
         if self.get("security.protocol") in _SECURE_PROTOCOLS:
             from ottla.client.security.configuration import apply_security
@@ -342,6 +355,8 @@ class ClientProperties:
             raise ConfigError(str(error)) from None
 
     def _fields(self, section: Section) -> dict[str, Any]:
+        for warning in self._unlogged:
+            _log.warning("%s", warning)
         return {
             PROPERTIES[name].field or name.replace(".", "_"): value
             for name, value in self._values.items()

@@ -12,10 +12,10 @@ import math
 import operator
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import fields
 from enum import Enum
 from functools import cache, partial, wraps
-from numbers import Real
+from numbers import Number, Real
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -31,6 +31,8 @@ NON_NEGATIVE: Final = (0, INT64_MAX)
 POSITIVE: Final = (1, INT64_MAX)
 NON_NEGATIVE_INT32: Final = (0, INT32_MAX)
 POSITIVE_INT32: Final = (1, INT32_MAX)
+
+_TRUTH_VALUES: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False, "": False}
 
 
 def wrong_type(name: str, value: object, expected: str) -> TypeError:
@@ -64,12 +66,17 @@ def check_fields(instance: Any) -> None:
 
 
 def check_settings(settings: Any, **limits: tuple[int, int]) -> None:
-    """Like `check_fields`, with inclusive limits for sizes and durations. Infinity stands for the upper limit."""
+    """Like `check_fields`, with inclusive limits for sizes and durations.
+
+    For those, None stands for the default, and infinity or a float beyond 64 bits for the upper limit.
+    """
     for field in fields(settings):
         value = getattr(settings, field.name)
         if field.name in limits and value is not field.default:
             low, high = limits[field.name]
-            value = high if value == math.inf else _number(field.name, value)
+            value = _number(field.name, field.default if value is None else value)
+            if isinstance(value, float) and value > INT64_MAX:
+                value = high
             if not low <= value <= high:
                 raise ConfigError(f"{field.name} is {value}; expected {low} to {high}")
             object.__setattr__(settings, field.name, math.ceil(value) if field.type == "int" else value)
@@ -151,8 +158,10 @@ def _class_converter(cls: Any) -> Converter:
         hints, defaults = cls.__annotations__, cls._field_defaults
         converters = {field: _declared(cls.__module__, hints[field], defaults.get(field)) for field in cls._fields}
         return partial(_named_tuple, cls, converters)
+    if hasattr(cls, "__dataclass_fields__"):
+        return partial(_dataclass, cls)
     methods = [name for name, member in vars(cls).items() if inspect.isfunction(member)]
-    interface = [] if is_dataclass(cls) else [name for name in methods if name == "__call__" or name[0] != "_"]
+    interface = [name for name in methods if name == "__call__" or name[0] != "_"]
     return partial(_instance, cls, interface)
 
 
@@ -160,7 +169,9 @@ def _class_converter(cls: Any) -> Converter:
 
 
 def _boolean(name: str, value: object) -> bool:
-    if not hasattr(value, "__bool__"):  # the text "false" would count as true
+    if isinstance(value, str):  # as from an environment variable
+        value = _TRUTH_VALUES.get(value.lower(), value)
+    if not hasattr(value, "__bool__"):  # any other text or list would count as true
         raise wrong_type(name, value, "True or False")
     return bool(value)
 
@@ -176,11 +187,11 @@ def _integer(name: str, value: Any) -> int:
 
 
 def _number(name: str, value: Any) -> Any:
-    if not isinstance(value, Real):
+    if not (isinstance(value, Number) and hasattr(value, "__float__")):
         raise wrong_type(name, value, "a number")
     if math.isnan(value):
         raise ValueError(f"{name} is NaN; expected a number")
-    return value
+    return value if isinstance(value, Real) else float(value)  # a Decimal does not mix with floats
 
 
 def _text(name: str, value: object) -> str:
@@ -206,9 +217,7 @@ def _function(name: str, value: object) -> object:
 def check_callback(name: str, value: object) -> object:
     """Check a function whose result is discarded, so that the body of an `async def` would never run."""
     code = getattr(value, "__code__", None)  # several times faster than `inspect.iscoroutinefunction`
-    if code is None:
-        return _function(name, value)
-    if code.co_flags & inspect.CO_COROUTINE:
+    if code.co_flags & inspect.CO_COROUTINE if code else inspect.iscoroutinefunction(_function(name, value)):
         raise TypeError(f"{name} is never awaited; expected a plain function instead of `async def`")
     return value
 
@@ -225,12 +234,19 @@ def _member(cls: type[Enum], name: str, value: object) -> Enum:
 
 def _named_tuple(cls: Any, converters: Mapping[str, Converter], name: str, value: Any) -> object:
     if type(value) is not cls:
+        required = len(converters) - len(cls._field_defaults) or 1  # as a filter, () would select everything
         if all(hasattr(value, field) for field in converters):  # another library's type, in any field order
             value = [getattr(value, field) for field in converters]
-        elif type(value) not in (tuple, list) or not 0 <= len(converters) - len(value) <= len(cls._field_defaults):
+        elif type(value) not in (tuple, list) or not required <= len(value) <= len(converters):
             raise wrong_type(name, value, f"{cls.__name__}({', '.join(converters)})")
     pairs = zip(converters.items(), value, strict=False)
     return cls(*[convert(f"{field} of {name}", item) for (field, convert), item in pairs])
+
+
+def _dataclass(cls: Any, name: str, value: object) -> object:
+    if isinstance(value, cls | type) or not all(hasattr(value, field.name) for field in fields(cls)):
+        return _instance(cls, (), name, value)
+    return cls(**{field.name: getattr(value, field.name) for field in fields(cls)})
 
 
 def _instance(cls: type, interface: Collection[str], name: str, value: object) -> object:
@@ -251,6 +267,8 @@ def _items(convert: Converter, name: str, value: object) -> Collection[object]:
 
 
 def _mapping(convert_key: Converter, convert_value: Converter, name: str, value: Any) -> dict[object, object]:
+    if isinstance(value, list | tuple) and not value:
+        return {}
     if not hasattr(value, "items"):
         raise wrong_type(name, value, "a dict")
     key_name = f"a key of {name}"

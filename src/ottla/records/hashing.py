@@ -41,6 +41,8 @@ def murmur2(data: bytes) -> int:
 
 def partition_for_key(key: bytes, partition_count: int) -> int:
     """Return the partition that Kafka's default partitioner chooses for a key."""
+    if partition_count < 1:
+        raise ValueError(f"partition_count is {partition_count}; expected at least 1")
     return (murmur2(key) & 0x7FFFFFFF) % partition_count
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from ipaddress import ip_network
 
-from ottla.acls import EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
+from ottla.acls import ANONYMOUS, EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
 
 
 def acl_problems(acl: Acl) -> Iterator[str]:
@@ -22,6 +22,8 @@ def principal_problem(principal: str) -> str | None:
     if kind != "User":
         meant = name.strip() if kind.strip().lower() == "user" else principal
         return f"no client has the principal {principal!r}; write {'User:' + meant!r}"
+    if principal != ANONYMOUS and principal.upper() == ANONYMOUS.upper():
+        return f"clients without a login are {ANONYMOUS}, not {principal}"
     return None if principal == EVERYONE else user_problem(name)
 
 
@@ -29,10 +31,8 @@ def user_problem(name: str) -> str | None:
     """Return what is probably a mistake in a user name, which may be the subject of a certificate."""
     if name.lower().startswith("user:"):
         return f"the user name {name!r} must not include the prefix User:"
-    if re.match(r"[\w.]+ ?=.", name):  # commas and * are normal in a subject
-        if re.search(r"(?<!\\), |^\w+ =", name):
-            return f"the subject {name!r} must have no spaces around ',' and '='"
-        return _stray_characters(name)
+    if re.match(r"/?[\w.]+ ?=.", name):
+        return _stray_characters(name) or _subject_problem(name)
     if WILDCARD in name:
         return f"the * in {name!r} is not a wildcard; only the principal {EVERYONE} matches several users"
     return _stray_characters(name) or _several_names(name)
@@ -72,6 +72,18 @@ def operation_problem(acl: Acl) -> str | None:
     if acl.resource not in OPERATIONS or acl.operation in (Operation.ALL, *OPERATIONS[acl.resource]):
         return None
     return f"no request needs {Operation(acl.operation).name} on a {Resource(acl.resource).name} resource"
+
+
+def _subject_problem(subject: str) -> str | None:
+    """Recognize the forms that keytool and OpenSSL print, which differ from the principal."""
+    unescaped = re.sub(r"\\.", "_", subject)
+    if re.search(r"^/| [,=]|[,=] ", unescaped):
+        return f"the subject {subject!r} must have the form CN=a,O=b, with no spaces around ',' and '='"
+    if found := re.search(r"(?i)(?:^|,)(e|emailAddress|serialNumber)=", unescaped):
+        return f"in a principal, {found[1]} appears as OID=#HEX; shorten the subject with ssl.principal.mapping.rules"
+    if re.search(r"\*(?!\.\w)", subject):  # CN=*.example.com is a real subject
+        return f"the * in {subject!r} is not a wildcard"
+    return None
 
 
 def _stray_characters(name: str) -> str | None:

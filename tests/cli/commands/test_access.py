@@ -5,6 +5,7 @@ import hmac
 import io
 import json
 import shlex
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -118,6 +119,11 @@ def test_a_denial_that_cannot_match_is_refused(ottla):
         "ann,bob read --topic a",
         "'svc-*' read --topic a",
         "'CN=ann, O=shop' read --topic a",
+        "'CN=ann,O = shop' read --topic a",
+        "/O=shop/CN=ann read --topic a",
+        "EMAILADDRESS=ann@shop,CN=ann read --topic a",
+        "CN=*,O=shop read --topic a",
+        "anonymous read --topic a",
         "Group:ops read --topic a",
         "ann read --topic 'pay*'",
         "ann read --topic '*' --prefixed",
@@ -132,7 +138,16 @@ def test_a_denial_that_cannot_match_is_refused(ottla):
     ottla("acls add 'CN=*.shop,O=shop' read write --topic a --group 'my group' --deny --host 0.0.0.0/0")
     assert "not a wildcard" in ottla("acls add ann read --topic 'pay*'")
     ottla("acls add user:ann read --topic a --deny --force")
-    assert "never matches" in ottla("acls list user:ann")
+    assert "may never match" in ottla("acls list user:ann")
+
+
+def test_an_odd_principal_that_can_exist_is_denied_without_force(ottla, monkeypatch):
+    ottla("users set 'Lee, Ann' --force", stdin=b"secret")
+    ottla("acls add 'Lee, Ann' read --topic a --deny")
+    plugin = {"broker": {"authorizer.class.name": Mock(value="com.example.LdapAuthorizer")}}
+    monkeypatch.setattr("ottla.client.admin.admin.Admin.describe_configs", AsyncMock(return_value=plugin))
+    ottla("acls add Group:ops read --topic a --deny")
+    assert len(ottla("acls list --json")) == 2
 
 
 def test_a_name_with_colons_is_a_user(ottla):

@@ -93,3 +93,29 @@ def test_a_cancelled_commit_does_not_block_the_producer(ottla_broker, committed,
             await producer.commit_transaction()
 
     assert committed(scenario) == expected
+
+
+def test_a_commit_includes_offsets_that_a_task_is_about_to_send(ottla_broker, committed):
+    async def scenario(producer):
+        async with producer.transaction():
+            await producer.send("ledger", b"credit")
+            offsets = asyncio.create_task(producer.send_offsets_to_transaction({("ledger", 0): 0}, "audit"))
+        await offsets
+
+    assert committed(scenario) == [b"credit"]
+    assert ("ledger", 0) in ottla_broker.lag("audit")
+
+
+def test_offsets_that_are_cancelled_behind_others_prevent_the_commit(committed):
+    async def scenario(producer):
+        await producer.begin_transaction()
+        await producer.send("ledger", b"credit")
+        sends = [asyncio.create_task(producer.send_offsets_to_transaction({("ledger", 0): 0}, one)) for one in "ab"]
+        await asyncio.sleep(0)
+        sends[1].cancel()
+        await asyncio.wait(sends)
+        with pytest.raises(TransactionAbortable):
+            await producer.commit_transaction()
+        await producer.abort_transaction()
+
+    assert committed(scenario) == []

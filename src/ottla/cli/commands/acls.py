@@ -178,11 +178,11 @@ def add(
         for kind, name in resources
         for word in operations
     ]
-    with unless_forced(force):
-        check_acls(new)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
+            with unless_forced(force):
+                await check_acls(admin, new)
             return _report(await admin.acls.create(new), "added", as_json=as_json)
 
     run(work())
@@ -199,7 +199,7 @@ def list_(filters: Sequence[AclFilter], as_json: bool, bootstrap: str) -> None:
         found = await _find(filters, bootstrap)
         for acl in found:
             if acl.permission is Permission.DENY and (problem := next(acl_problems(acl), None)):
-                warn(f"{_sentence(acl)} never matches: {problem}")
+                warn(f"{_sentence(acl)} may never match: {problem}")
         rows = [_fields(acl) for acl in found]
         if as_json:
             print_json(rows)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 import click
 
@@ -24,22 +23,10 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.groups import SHARE, STREAMS, GroupDescription, MemberDescription, PartitionLag
+from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.lag import total_lag
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
-
-STATES: Final = (
-    "Empty",
-    "Stable",
-    "PreparingRebalance",
-    "CompletingRebalance",
-    "Assigning",
-    "Reconciling",
-    "NotReady",
-    "Dead",
-)
-TYPES: Final = ("classic", "consumer", "share", "streams")
 
 
 def _admin(bootstrap: str) -> Admin:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -19,9 +18,8 @@ from click.core import ParameterSource
 from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.profiles import read_profile
-from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name
+from ottla.client.properties import ClientProperties, canonical_name, similar_property
 from ottla.config.properties import read_properties, syntax_warnings
-from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.values import ConfigError
 
 _SOURCES: Final = "ottla.property_sources"
@@ -86,22 +84,11 @@ def is_given(parameter: str) -> bool:
 
 def warn_ignored(properties: ClientProperties) -> None:
     """Warn about each unused property. Raises `ConfigError` for a misspelled `security.protocol`."""
+    for name in properties.ignored:
+        if similar_property(name) == "security.protocol":  # ignoring it would connect in plaintext
+            raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
     for warning in properties.warnings:
         warn(warning)
-    unknown = [name for name in properties.ignored if name not in PROPERTIES]
-    for warning in dict.fromkeys(map(_describe_unknown, unknown)):
-        warn(warning)
-
-
-def _describe_unknown(name: str) -> str:
-    from difflib import get_close_matches
-
-    similar = get_close_matches(re.sub(r"[_-]", ".", name.lower()), PROPERTIES, n=1, cutoff=0.85)
-    if similar == ["security.protocol"]:  # ignoring it would connect in plaintext
-        raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
-    if may_be_secret(name) and not similar:
-        return STRAY_LINE
-    return f"ignoring unsupported client property {name!r}" + (f"; did you mean {similar[0]}?" if similar else "")
 
 
 @contextmanager

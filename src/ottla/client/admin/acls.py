@@ -10,9 +10,7 @@ from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse

@@ -29,10 +29,7 @@ from ottla.client.errors import raise_error
 from ottla.client.leaders import call_leaders
 from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.client.metadata import BrokerAddress, TopicInfo, topic_info
-from ottla.client.validation import (
-    check_fields,
-    checked_arguments,
-)
+from ottla.client.validation import check_fields, checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey

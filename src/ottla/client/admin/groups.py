@@ -14,9 +14,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import CommitResults, OffsetAndMetadata, commit_offsets, fetch_committed, with_metadata
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,
@@ -59,6 +57,17 @@ CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
 SHARE: Final = "share"
 STREAMS: Final = "streams"
+STATES: Final = (
+    "Empty",
+    "Stable",
+    "PreparingRebalance",
+    "CompletingRebalance",
+    "Assigning",
+    "Reconciling",
+    "NotReady",
+    "Dead",
+)
+TYPES: Final = ("classic", "consumer", "share", "streams")
 
 
 class GroupListing(NamedTuple):
@@ -123,7 +132,10 @@ class Groups:
 
         Raises:
             UnsupportedVersion: A broker does not support a given filter.
+            ValueError: A state or type is unknown. Brokers would report no groups.
         """
+        _check_filter("states", states, STATES)
+        _check_filter("types", types, TYPES)
         request = ListGroupsRequest(states_filter=list(states), types_filter=list(types))
         responses = await call_all_brokers(self._cluster, ApiKey.LIST_GROUPS, request, ListGroupsResponse)
         found: dict[str, GroupListing] = {}
@@ -345,6 +357,12 @@ class Groups:
             KafkaError: The groups could not be listed.
         """
         return await measure_groups(self._cluster, topic)
+
+
+def _check_filter(name: str, given: Iterable[str], known: Sequence[str]) -> None:
+    for value in given:
+        if value.strip().lower() not in map(str.lower, known):
+            raise ValueError(f"{name} has {value!r}; expected {', '.join(known)}")
 
 
 def _described_share(group: share_group_describe.DescribedGroup) -> GroupDescription:

@@ -14,9 +14,7 @@ from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.leaders import call_leaders
 from ottla.client.metadata import by_topic
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.controller import only
 from ottla.errors import InvalidTxnState, KafkaError
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
-    acl_problems,
     host_problem,
     name_problem,
     operation_problem,
@@ -41,7 +43,7 @@ def parse_principal(text: str) -> str:
     return text if re.match(r"\s*((?i:user)\s*|[A-Z][A-Za-z]*):", text) else f"User:{text}"
 
 
-def check_acls(acls: Sequence[Acl]) -> None:
+async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
     """Raise `UnsafeChange` for an invalid host or a denial that would leave access open.
 
     Several operations may be combined with several resources, as long as each resource has one that applies.
@@ -50,15 +52,38 @@ def check_acls(acls: Sequence[Acl]) -> None:
     for acl in acls:
         if problem := host_problem(acl.host):
             raise UnsafeChange(problem)
-        is_futile = principal_problem(acl.principal) or name_problem(acl) or acl.resource not in covered
-        if is_futile and acl.permission is Permission.DENY:
-            raise UnsafeChange(f"the denial would never match: {next(acl_problems(acl))}")
+        if acl.permission is Permission.DENY:
+            problem = name_problem(acl) or (None if acl.resource in covered else operation_problem(acl))
+            if problem := problem or await _unmatched_principal(admin, acl.principal):
+                raise UnsafeChange(f"the denial would never match: {problem}")
+
+
+async def _unmatched_principal(admin: Admin, principal: str) -> str | None:
+    """An odd name matches if the user exists, and a type such as `Group` if a plugin of the cluster defines it."""
+    problem = principal_problem(principal)
+    kind, _, name = principal.partition(":")
+    with suppress(KafkaError):
+        if problem and kind == "User" and await _is_user(admin, name):
+            return None
+        if kind.strip().lower() != "user" and await _has_custom_principals(admin):
+            return None
+    return problem
+
+
+async def _is_user(admin: Admin, name: str) -> bool:
+    return isinstance((await admin.users.scram_credentials([name])).get(name), list)
+
+
+async def _has_custom_principals(admin: Admin) -> bool:
+    broker = ConfigResource.broker((await admin.describe_cluster()).brokers[0].node_id)
+    entries = only(await admin.describe_configs([broker], ["authorizer.class.name", "principal.builder.class"]))
+    return any(one.value and not one.value.startswith(("org.apache.kafka.", "kafka.")) for one in entries.values())
 
 
 async def check_user_name(admin: Admin, name: str) -> None:
     """Raise `UnsafeChange` for a mistyped name: it would create a second user and leave the old password valid."""
     problem = user_problem(name)
-    if problem and isinstance((await admin.users.scram_credentials([name])).get(name), KafkaError):
+    if problem and not await _is_user(admin, name):
         raise UnsafeChange(problem)
 
 

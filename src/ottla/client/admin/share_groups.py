@@ -9,9 +9,7 @@ from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.metadata import by_topic
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -9,9 +9,7 @@ from dataclasses import dataclass, field
 from ottla.client.admin.controller import ask_controller
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_delegation_token import (
     CreatableRenewers,
@@ -104,7 +102,7 @@ class Tokens:
             for token in response.tokens
         ]
 
-    async def renew(self, hmac: str, period_ms: int = -1) -> int:
+    async def renew(self, hmac: str | bytes, period_ms: int = -1) -> int:
         """Extend a token and return its expiry timestamp.
 
         Args:
@@ -121,7 +119,7 @@ class Tokens:
         raise_error(response.error_code)
         return response.expiry_timestamp_ms
 
-    async def expire(self, hmac: str, period_ms: int = -1) -> int:
+    async def expire(self, hmac: str | bytes, period_ms: int = -1) -> int:
         """Revoke a token and return its expiry timestamp.
 
         Args:

@@ -13,9 +13,7 @@ from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.leaders import call_leaders
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -10,9 +10,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.controller import ask_controller, named_error, only
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.alter_client_quotas import (
@@ -216,6 +214,8 @@ class Users:
         Raises:
             UnacceptableCredential: The name or iteration count is invalid.
         """
+        if not password:  # the broker sees only a hash, so it cannot refuse this
+            raise ValueError("the password must not be empty")
         salt = secrets.token_bytes(SALT_BYTES)
         upsertion = ScramCredentialUpsertion(
             name=user,

@@ -36,11 +36,7 @@ from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
 from ottla.client.serializers import Deserializer
-from ottla.client.validation import (
-    checked_arguments,
-    conform,
-    hot_path,
-)
+from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition

@@ -20,11 +20,7 @@ from ottla.client.consumer.fetch_session import FetchPosition, FetchSession, Ses
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.metadata import BrokerAddress
-from ottla.client.validation import (
-    NON_NEGATIVE_INT32,
-    POSITIVE,
-    check_settings,
-)
+from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FetchSessionIdNotFound,

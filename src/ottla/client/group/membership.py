@@ -14,11 +14,7 @@ from typing import Final, Protocol
 
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.offsets import MemberIdentity
-from ottla.client.validation import (
-    NON_NEGATIVE,
-    POSITIVE_INT32,
-    check_settings,
-)
+from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.model import TopicPartition
 
 CLASSIC: Final = "classic"

@@ -13,9 +13,7 @@ from contextlib import suppress
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from ottla.client.validation import (
-    check_callback,
-)
+from ottla.client.validation import check_callback
 from ottla.errors import KafkaError
 from ottla.model import NO_OFFSET, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import ATTRIBUTES_AT, CRC_AT, HEADER_BYTES, PRODUCER_ID_AT, RecordBatch

@@ -238,12 +238,16 @@ class TransactionManager:
     ) -> None:
         """Add a group's offsets to the transaction. Any failure, even cancellation, prevents its commit."""
         number = self.number
-        async with self._lock:
-            self.check_writable(number)
-            if offsets:
-                await self._send_offsets(
-                    with_metadata(offsets), GroupMetadata(group) if isinstance(group, str) else group
-                )
+        try:
+            async with self._lock:
+                self.check_writable(number)
+                if offsets:
+                    await self._send_offsets(
+                        with_metadata(offsets), GroupMetadata(group) if isinstance(group, str) else group
+                    )
+        except asyncio.CancelledError as error:  # possibly while waiting for the lock
+            self.fail_send(number, error)
+            raise
 
     async def _send_offsets(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], group: GroupMetadata) -> None:
         self._is_started = True
@@ -300,6 +304,8 @@ class TransactionManager:
         """Hold the lock to end the current transaction, leaving that to the next `begin` if cancelled."""
         number = self.number
         try:
+            if repeated is State.COMMITTING:
+                await asyncio.sleep(0)  # records and offsets that are scheduled as tasks belong to this transaction
             async with self._lock:
                 self._require(action, *_WRITABLE, repeated)
                 if number != self.number:
@@ -313,8 +319,6 @@ class TransactionManager:
         """Flush and commit, or repeat a commit whose outcome is unknown."""
         async with self._ending("commit", State.COMMITTING):
             if self.state is not State.COMMITTING:
-                await asyncio.sleep(0)  # sends that are scheduled as tasks belong to this transaction
-                self._require("commit", *_WRITABLE)
                 self.state = State.FLUSHING
                 while self._active_sends and self.error is None:
                     self._send_ended.clear()

@@ -19,9 +19,7 @@ from ottla.client.admin.users import Users
 from ottla.client.cluster import ClusterSettings
 from ottla.client.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.base import Client, Facade, blocking, opened
-from ottla.client.validation import (
-    checked_arguments,
-)
+from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError
 
 T = TypeVar("T")

@@ -11,9 +11,7 @@ from types import TracebackType
 from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from ottla.client.loop_thread import LoopThread
-from ottla.client.validation import (
-    hot_path,
-)
+from ottla.client.validation import hot_path
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -18,12 +18,7 @@ from ottla.client.producer.batch import Delivery, RecordMetadata, Written, disca
 from ottla.client.producer.producer import ProducerSettings
 from ottla.client.serializers import Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.client.validation import (
-    checked_arguments,
-    conform,
-    hot_path,
-    wrong_type,
-)
+from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition

@@ -12,10 +12,7 @@ from ottla.client.serializers import Deserializer
 from ottla.client.share import consumer as async_share
 from ottla.client.share.records import Deserializers, ShareRecord
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.client.validation import (
-    checked_arguments,
-    hot_path,
-)
+from ottla.client.validation import checked_arguments, hot_path
 
 
 @checked_arguments

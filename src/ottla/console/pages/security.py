@@ -63,7 +63,7 @@ async def acls(visit: Visit) -> Response:
 async def create_acl(visit: Visit) -> Response:
     async def submit() -> Response:
         acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
-        check_acls([acl])
+        await check_acls(visit.admin, [acl])
         only(await visit.admin.acls.create([acl]))
         problem = next(acl_problems(acl), None)
         return visit.redirect(
