@@ -199,3 +199,38 @@ def test_reliance_on_bitnami_defaults_is_reported(configure, tmp_path, monkeypat
     certificates, volume = configure(*ENTRYPOINT, KAFKA_CFG_LISTENERS="SSL://:9092").warnings
     assert "KAFKA_TLS_CLIENT_AUTH" in certificates
     assert "KAFKA_CFG_LOG_DIRS" in volume
+
+
+def test_several_voters_are_tolerated_only_for_data_that_ottla_wrote(configure, tmp_path):
+    words = ("--data", tmp_path, "-o", "controller.quorum.voters=1@a:9093,2@b:9093")
+    (tmp_path / "meta.properties").write_text("node.id=1")
+    assert "cluster mode" in configure(*words).warnings[0]
+    (tmp_path / "meta.properties").write_text("#\n#Mon May 04 10:00:00 UTC 2026\nnode.id=1")
+    with pytest.raises(ConfigError, match="cluster mode"):
+        configure(*words)
+
+
+def test_listen_replaces_several_plaintext_listeners(configure):
+    config = configure(
+        *("--listen", "127.0.0.1:7"),
+        KAFKA_CFG_ADVERTISED_LISTENERS="IN://a:1,OUT://a:2",
+        KAFKA_CFG_INTER_BROKER_LISTENER_NAME="IN",
+    )
+    assert addresses(config) == ("PLAINTEXT://127.0.0.1:7",) * 2
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "KAFKA_TLS_CLIENT_AUTH",
+        "OTTLA_SCRAM_INITIAL_USERS",
+        "OTTLA_LISTENERS",
+        "kafka_super_users",
+        "ssl.client.auth",
+        "ALLOW_PLAINTEXT_LISTENER",
+    ],
+)
+def test_a_variable_that_does_not_apply_is_named(configure, variable):
+    config = configure(KAFKA_CFG_SSL_CLIENT_AUTH="required", OTTLA_BOOTSTRAP="a:1", **{variable: "no"})
+    assert config.text("ssl.client.auth") == "required"
+    assert variable in config.warnings[0]

@@ -16,9 +16,9 @@ def parsed(pair):
     return x509.load_pem_x509_certificate(pair.certificate.encode())
 
 
-@pytest.mark.parametrize("aliases", [[None], [b"root"], [b"CN=CA"], [b"CN=CA", b"imported"]], ids=str)
+@pytest.mark.parametrize("aliases", [[None], [b"root"], [b"CN=CA"], [b"CN=CA", b"second copy"]], ids=str)
 @asynchronous
-async def test_the_issuer_of_a_key_entry_is_trusted_only_if_it_was_imported(tmp_path, caplog, aliases):
+async def test_the_issuer_of_a_key_entry_is_not_trusted(tmp_path, caplog, aliases):
     key, path = load_pem_private_key(BROKER.key.encode(), None), tmp_path / "both.p12"
     issuers = [pkcs12.PKCS12Certificate(parsed(CA), alias) for alias in aliases]
     path.write_bytes(pkcs12.serialize_key_and_certificates(b"broker", key, parsed(BROKER), issuers, NoEncryption()))
@@ -26,12 +26,9 @@ async def test_the_issuer_of_a_key_entry_is_trusted_only_if_it_was_imported(tmp_
     stranger = TLS_CLIENT | key_store(issue_certificate(CA, "admin"))
     async with running_broker(TLS | trust) as running:
         assert await principal(running, TLS_CLIENT | key_store(BROKER)) == "CN=broker"
-        if b"imported" in aliases:
-            assert await principal(running, stranger) == "CN=admin"
-        else:
-            assert "ssl.truststore.location: not trusting CN=Ottla development CA" in caplog.text
-            with pytest.raises(ConnectionLost):
-                await principal(running, stranger)
+        assert "ssl.truststore.location: not trusting CN=Ottla development CA" in caplog.text
+        with pytest.raises(ConnectionLost):
+            await principal(running, stranger)
 
 
 def test_a_chain_skips_another_authority_of_the_same_name():

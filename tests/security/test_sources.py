@@ -1,5 +1,7 @@
 """A security setting from any source takes effect or is reported by name, and secrets are not printed."""
 
+from base64 import b64encode
+
 import pytest
 
 from ottla.client.profiles import read_profile, write_profile
@@ -9,6 +11,7 @@ from ottla.config.properties import decode_properties
 from ottla.security.sasl.jaas import format_jaas_config
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, PASSWORD, PLAIN_JAAS, SASL, TLS, asynchronous, login
+from tests.support.acls import AUTHORIZER
 
 BOTH = {"listeners": "SASL_SSL://:1", "sasl.enabled.mechanisms": "SCRAM-SHA-512"}
 KEY_LINES = BROKER.key.splitlines()[1:-1]
@@ -67,6 +70,14 @@ def test_a_misplaced_private_key_is_not_quoted():
     assert not any(line in f"{warning}{caught.value}" for line in KEY_LINES)
 
 
+@pytest.mark.parametrize(
+    "key", ["\n".join(KEY_LINES), b64encode(BROKER.key.encode()).decode()], ids=["body", "encoded"]
+)
+def test_a_private_key_in_base64_is_not_quoted(key):
+    with pytest.raises(ConfigError, match=r"cannot read \(a private key\): "):
+        ClientProperties({"security.protocol": "SSL", "ssl.key.location": key}).cluster_settings()
+
+
 def test_a_later_address_keeps_the_protocol():
     sources = [{"bootstrap.servers": "SSL://a:1"}, {"bootstrap.servers": "b:1"}]
     assert ClientProperties(*sources).get("security.protocol") == "SSL"
@@ -101,3 +112,17 @@ def test_a_profile_stores_absolute_paths(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_profile("lab", properties("", "file:token"))
     assert read_profile("lab") == properties(f"{tmp_path}/", (tmp_path / "token").as_uri())
+
+
+@pytest.mark.parametrize(
+    ("settings", "warning"),
+    [
+        ({"super.users": "User:CN=a, O=b"}, "super.users: the subject"),
+        ({"super.users": "User:a,User:b"}, "matches no user"),
+        ({"listeners": "SSL://127.0.0.1:0", "listener.security.protocol.map": "SSL:PLAINTEXT"}, "SSL uses PLAINTEXT"),
+    ],
+)
+@asynchronous
+async def test_a_setting_that_does_not_do_what_it_suggests_is_reported(caplog, settings, warning):
+    async with running_broker(AUTHORIZER | settings):
+        assert warning in caplog.text

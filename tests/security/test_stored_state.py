@@ -19,3 +19,11 @@ def test_a_restart_reports_unused_acls_and_credentials(tmp_path, caplog):
             warnings = str([record.message for record in caplog.records if record.levelname == "WARNING"])
         assert "authorizer.class.name is not set" in warnings
         assert ("ottla.scram.initial.users is not applied" in warnings) == (password == "new")
+
+
+def test_an_open_cluster_resource_is_reported_until_it_has_an_acl(tmp_path, caplog):
+    settings = AS_SUPER_USER | {"allow.everyone.if.no.acl.found": "true", "log.dirs": str(tmp_path)}
+    for resource in (Resource.TOPIC, Resource.CLUSTER, Resource.GROUP):
+        with broker_in_thread(settings) as running, Admin(running.address) as admin:
+            admin.create_acls([Acl("User:ann", Operation.ALL, resource, "kafka-cluster")])
+    assert caplog.text.count("delete any topic") == 2

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable, Iterator, Mapping
+from typing import Final
 
 from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, parse_overrides
@@ -16,6 +17,8 @@ from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import META_PROPERTIES
 
 Warn = Callable[[str], None]
+
+_ZOOKEEPER_VARIABLES: Final = ("KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT")
 
 
 def read_config(options: argparse.Namespace) -> BrokerConfig:
@@ -115,12 +118,10 @@ def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
     )
     if len(controllers) > 1 or (controllers and is_remote):
         problem = f"{name}: this describes a Kafka cluster of several nodes, {remedy}"
-        if len(controllers) > 1 or not _is_formatted(",".join(config.log_dirs)):
+        if not any(map(_is_formatted_by_ottla if len(controllers) > 1 else _is_formatted, config.log_dirs)):
             raise ConfigError(problem)
         warn(problem)  # it may be the only broker, and has been running
-    elif config.raw.get("zookeeper.connect") or {"KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT"} & {
-        *os.environ
-    }:
+    elif any(map(os.environ.get, _ZOOKEEPER_VARIABLES)) or config.raw.get("zookeeper.connect"):
         warn(f"zookeeper.connect: this would join other brokers, {remedy}")
 
 
@@ -131,6 +132,14 @@ def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
 
 def _is_formatted(directories: str) -> bool:
     return any(os.path.exists(os.path.join(path.strip(), META_PROPERTIES)) for path in directories.split(","))
+
+
+def _is_formatted_by_ottla(directory: str) -> bool:
+    """Java begins every properties file that it writes with a comment."""
+    if not _is_formatted(directory):
+        return False
+    with open(os.path.join(directory, META_PROPERTIES), "rb") as file:
+        return file.read(1) != b"#"
 
 
 def stored_node_id(directories: str) -> str:

@@ -270,7 +270,10 @@ class BrokerConfig:
         check_ports("listeners", every)
         self.listeners = tuple(listener for listener in every if listener.name not in controllers)
         if not self.listeners:
-            raise ConfigError("listeners: all are in controller.listener.names; add a listener for clients")
+            raise ConfigError(
+                "listeners: all are in controller.listener.names; add a listener for clients. "
+                "Ottla has no controller nodes, not even in cluster mode (see docs/cluster.md)"
+            )
         self.controller_listeners = tuple(listener for listener in every if listener.name in controllers)
         self._parse_advertised(dict.fromkeys(controllers, "PLAINTEXT") | protocols)
         self._check_inter_broker_listener()
@@ -384,8 +387,6 @@ class BrokerConfig:
         for principal in parse_super_users(self.text("super.users") or ""):
             if ":" not in principal:
                 raise ConfigError(f"super.users: {principal!r} is not of the form User:NAME; separate entries with ';'")
-            if not re.fullmatch(r"User:(?![\s*]|.*User:).+", principal):
-                self.warnings.append(f"super.users: {principal!r} matches no user; write User:NAME;User:OTHER")
 
     def check_limits(self) -> None:
         """Reject unusable limits. Raises `ConfigError`."""

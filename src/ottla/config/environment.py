@@ -13,11 +13,14 @@ BITNAMI_PREFIX: Final = "KAFKA_CFG_"
 JAAS_OPTION: Final = "-Djava.security.auth.login.config="
 
 _MARKS: Final = {"_": ".", "__": "_", "___": "-"}
-_SECURITY_WORDS: Final = r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER"
+_SECURITY_WORDS: Final = (
+    r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER|PRINCIPAL|ALLOW"
+)
 _SECRET_FILES: Final = r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_CREDENTIALS)"
 _REMEDIES: Final = {
     "KAFKA_CLIENT_USERS": "create users with ottla.scram.initial.users or sasl.jaas.config",
     "KAFKA_CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
+    "KAFKA_KRAFT_CLUSTER_ID": "set CLUSTER_ID",
     "KAFKA_TLS_TRUSTSTORE_FILE": "set ssl.truststore.location",
 }
 
@@ -40,21 +43,38 @@ def apache_properties(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def bitnami_properties(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the non-empty `KAFKA_CFG_*` variables and `KAFKA_TLS_[LISTENER_]CLIENT_AUTH`."""
-    return {name: text for variable, text in sorted(environment.items()) if text and (name := _bitnami_name(variable))}
+    """Return the non-empty `KAFKA_TLS_[LISTENER_]CLIENT_AUTH` and `KAFKA_CFG_*` variables. The latter win."""
+    ordered = sorted(environment.items(), key=lambda item: item[0].startswith(BITNAMI_PREFIX))
+    return {name: text for variable, text in ordered if text and (name := _bitnami_name(variable))}
 
 
 def environment_warnings(environment: Mapping[str, str], *, is_container: bool) -> Iterator[str]:
     """Name the unused variables that were evidently meant for the broker. Values are never shown."""
+    if environment.get("ALLOW_PLAINTEXT_LISTENER", "").lower() in ("no", "false"):
+        yield "ALLOW_PLAINTEXT_LISTENER has no effect; the setting listeners decides"
     for variable, text in environment.items():
         if variable != "KAFKA_OPTS" and JAAS_OPTION in text:
             yield f"the JAAS file in {variable} is not read; use KAFKA_OPTS or ottla.jaas.file"
-        if not (text and variable.startswith(APACHE_PREFIX)):
+        if not text:
             continue
+        if not variable.startswith(APACHE_PREFIX):
+            yield from _misnamed_variable(variable)
+            continue
+        if (name := _bitnami_name(variable)) and bitnami_properties(environment)[name] != text:
+            yield f"{variable} has no effect, because another variable sets {name}"
         for option in re.findall(r"-D((?:javax\.net\.ssl|jdk\.tls|com\.sun\.net\.ssl)\.[\w.]+)", text):
             yield f"{option} in {variable} has no effect; use the ssl.* settings"
         if not (_apache_name(variable) or _bitnami_name(variable)):
             yield from _unused_variable(variable, is_container=is_container)
+
+
+def _misnamed_variable(variable: str) -> Iterator[str]:
+    """Recognize a setting that is written with dots, in lower case or with the command line's prefix."""
+    spelled = variable.upper().replace(".", "_")
+    if "." in variable or spelled.startswith(("OTTLA_", APACHE_PREFIX)):
+        candidates = {spelled, APACHE_PREFIX + spelled, APACHE_PREFIX + spelled.removeprefix("OTTLA_")}
+        for meant in filter(_apache_name, candidates):
+            yield f"the variable {variable} is not read as a setting; did you mean {meant}?"
 
 
 def _unused_variable(variable: str, *, is_container: bool) -> Iterator[str]:

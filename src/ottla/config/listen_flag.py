@@ -25,14 +25,16 @@ def listen_properties(address: str, configured: Mapping[str, str]) -> dict[str, 
         configured = resolve_placeholders(configured)
     advertised = _by_name(configured.get(ADVERTISED, ""))
     controllers = _by_name(configured.get("controller.listener.names", ""))
-    names = [name for name in _by_name(configured.get("listeners", "")) or advertised if name not in controllers]
+    names = [name for name in _by_name(configured.get("listeners", "")) | advertised if name not in controllers]
     internal = {key: configured[key].strip().upper() for key in _INTER_BROKER if key in configured}
     _check_protocols_known(names, configured)
     secured = [name for name in names if any(_protection(name, configured))]
-    if not secured:
-        return {"listeners": f"PLAINTEXT://{address}"}
-    kept = max(secured, key=lambda name: (_protection(name, configured), name not in internal.values()))
+    kept = max(
+        secured, key=lambda name: (_protection(name, configured), name not in internal.values()), default="PLAINTEXT"
+    )
     changes: dict[str, str | None] = {"listeners": f"{kept}://{address}"}
+    if "," in address:  # further listeners follow, which need their settings
+        return changes
     changes |= {key: None for key, name in internal.items() if name != kept}
     if advertised.keys() - controllers.keys() - {kept}:
         changes[ADVERTISED] = advertised.get(kept)

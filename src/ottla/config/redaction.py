@@ -8,6 +8,11 @@ from typing import Final
 STRAY_LINE: Final = (
     "a line that may be a password or base64 is not a setting; end each line of a multi-line value with a backslash"
 )
+_PRIVATE_KEY: Final = (
+    r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)"
+    # Without those lines: the base64 of a DER key or store, or of a whole PEM file as in a Kubernetes secret.
+    r"|\b(MI[GHI]|MHcC|MC4C|LS0tLS1CRUdJTi)[A-Za-z0-9+/]{50}([A-Za-z0-9+/=\s]|\\[nr])*"
+)
 
 
 def may_be_secret(key: str) -> bool:
@@ -18,10 +23,8 @@ def may_be_secret(key: str) -> bool:
 
 
 def hide_private_keys(text: str) -> str:
-    """Replace PEM private keys, which may have been given in place of a file name or any other value."""
-    if "PRIVATE KEY-----" not in text:
-        return text
-    return re.sub(r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)", "(a private key)", text)
+    """Replace private keys, which may have been given in place of a file name or any other value."""
+    return re.sub(_PRIVATE_KEY, "(a private key)", text)
 
 
 def without_value(item: str) -> str:

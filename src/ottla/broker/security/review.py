@@ -1,4 +1,4 @@
-"""Warn when stored metadata and the configuration together protect less than either suggests."""
+"""Warn when the configuration and the stored metadata protect less than they suggest."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from ottla.acls import EVERYONE, Resource, parse_super_users
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import MetadataView
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import broker_setting, is_security_setting
 from ottla.config.effects import ignored_settings
+from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.model import METADATA_TOPIC
 
+_ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")
 
 _log = logging.getLogger(__name__)
@@ -23,7 +26,12 @@ _log = logging.getLogger(__name__)
 
 def review_security(metadata: MetadataController) -> None:
     """Log the findings at startup, and new ones after each change of the broker's dynamic settings."""
-    for finding in _stored_findings(metadata.view, metadata.settings.values):
+    view, settings = metadata.view, metadata.settings.values
+    for finding in (
+        *_configured_findings(settings),
+        *_authorizer_findings(view, settings),
+        *_user_findings(view, settings),
+    ):
         _log.warning("%s", finding)
     reported: set[str] = set()
 
@@ -37,10 +45,28 @@ def review_security(metadata: MetadataController) -> None:
     metadata.settings.watch(review)
 
 
-def _stored_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
-    has_authorizer = config.text("authorizer.class.name")
-    if len(view.access_rules) and not has_authorizer:
-        yield "the stored ACLs are not enforced, because authorizer.class.name is not set: all access is allowed"
+def _configured_findings(config: BrokerConfig) -> Iterator[str]:
+    for listener in config.listeners:
+        if listener.name in SECURITY_PROTOCOLS and listener.name not in ("PLAINTEXT", listener.security_protocol):
+            yield f"listener.security.protocol.map: listener {listener.name} uses {listener.security_protocol}"
+    for principal in sorted(parse_super_users(config.text("super.users") or "")):
+        from ottla.security.acl_checks import principal_problem
+
+        if principal == EVERYONE or principal.count("User:") > 1:
+            yield f"super.users: {principal!r} matches no user; write User:NAME;User:OTHER"
+        elif problem := principal_problem(principal):
+            yield f"super.users: {problem}"
+
+
+def _authorizer_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
+    if not config.text("authorizer.class.name"):
+        if len(view.access_rules):
+            yield "the stored ACLs are not enforced, because authorizer.class.name is not set: all access is allowed"
+    elif config.boolean(_ALLOW_EVERYONE) and all(one.resource_type != Resource.CLUSTER for one in view.access_rules):
+        yield f"{_ALLOW_EVERYONE}: until the cluster resource has an ACL, anyone can change ACLs and delete any topic"
+
+
+def _user_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
     if not any(view.scram_users):
         return
     if not any(listener.uses_sasl for listener in config.listeners):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -14,20 +14,28 @@ from ottla.security.tls.names import distinguished_name, issuer_name
 
 E = TypeVar("E", bound=x509.ExtensionType)
 
+_KEY_BAG: Final = bytes.fromhex("060b2a864886f70d010c0a0102")
+"""The encoded OID of pkcs8ShroudedKeyBag (RFC 7292)."""
+_HEADER_BYTES: Final = 128
+"""Enough for the type of a store's first entry, and too little for a whole entry."""
+
 
 def all_certificates(store: PKCS12KeyAndCertificates) -> list[x509.Certificate]:
     """Return a store's certificates, starting with that of its key."""
     return [entry.certificate for entry in (store.cert, *store.additional_certs) if entry is not None]
 
 
-def trusted_certificates(store: PKCS12KeyAndCertificates) -> list[x509.Certificate]:
+def trusted_certificates(store: PKCS12KeyAndCertificates, encoded: bytes) -> list[x509.Certificate]:
     """Return the first certificate of each key entry, and the entries that were imported as trusted.
 
-    cryptography does not expose the attribute that marks the latter. They are recognized by having an alias and being
-    stored in addition to the key's chain. keytool names the issuers in a chain by their subjects instead.
+    cryptography does not expose the attribute that marks the latter. Java writes keys first; OpenSSL writes them last
+    and marks nothing beside a key. In Java's stores a trusted entry has an alias and is stored in addition to the
+    key's chain, whose issuers are named by their subjects.
     """
     if store.cert is None:
         return all_certificates(store)
+    if _KEY_BAG not in encoded[:_HEADER_BYTES]:
+        return [store.cert.certificate]
     certificates = all_certificates(store)
     chain = build_chain(store.cert.certificate, certificates)
     return chain[:1] + [

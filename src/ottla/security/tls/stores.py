@@ -91,7 +91,7 @@ def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) 
         data = read_file(setting, path)
         if (text := _as_pem(data)) is None:
             store = _read_pkcs12(setting, path, data, properties.get("ssl.truststore.password"))
-            certificates = _trust_anchors(store, is_server=context.protocol == ssl.PROTOCOL_TLS_SERVER)
+            certificates = _trust_anchors(store, data, is_server=context.protocol == ssl.PROTOCOL_TLS_SERVER)
             text = "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
     elif not text:
         return False
@@ -102,11 +102,11 @@ def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) 
     return True
 
 
-def _trust_anchors(store: pkcs12.PKCS12KeyAndCertificates, *, is_server: bool) -> list[x509.Certificate]:
+def _trust_anchors(store: pkcs12.PKCS12KeyAndCertificates, data: bytes, *, is_server: bool) -> list[x509.Certificate]:
     """A client also trusts its own issuers: unlike a server, it checks the name in its peer's certificate."""
     if not is_server:
         return all_certificates(store)
-    trusted = trusted_certificates(store)
+    trusted = trusted_certificates(store, data)
     if others := [
         distinguished_name(one.public_bytes(Encoding.DER)) for one in all_certificates(store) if one not in trusted
     ]:
