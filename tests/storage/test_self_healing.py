@@ -197,3 +197,15 @@ def test_deleting_a_partition_removes_its_half_created_directory():
     log.manager.delete(other)
     settle(log)
     assert not [name for name in log.disk.list("/data") if name.startswith(str(other))]
+
+
+def test_retention_at_the_end_of_a_move_leaves_no_files():
+    log = SimulatedPartition(retention_ms=1000, properties={"log.dirs": "/data,/other"})
+    log.faults.fails = lambda call, path: call == "rename" and path.endswith("-future")
+    move(log)
+    log.advance(0)
+    log.advance(30)
+    assert log.problems() == {"move"}
+    log.faults.fails = None
+    settle(log)
+    assert (log.problems(), log.files(*OBSOLETE), log.read_committed()) == (set(), {}, {})

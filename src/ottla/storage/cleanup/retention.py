@@ -42,6 +42,7 @@ from ottla.storage.log.segment import (
     Segment,
     format_offset,
 )
+from ottla.storage.logdir.directory import FUTURE_SUFFIX
 
 _log = logging.getLogger(__name__)
 
@@ -234,6 +235,8 @@ class RetentionManager:
             log = self._logs.log(partition)
         is_recreated = scan.target.log not in (None, log)
         if is_recreated or log.is_compacting or log.is_deleting or log.failure is not None:
+            return
+        if log.directory.endswith(FUTURE_SUFFIX):  # about to be renamed, which the queued deletions would miss
             return
         known = dict(zip(scan.bases, scan.infos, strict=True))
         now_ms = self._context.clock.wall_ms()
