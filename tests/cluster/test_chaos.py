@@ -32,28 +32,26 @@ SETTINGS = (
     "transaction.state.log.num.partitions=6",
     "ottla.cluster.inline.bytes.per.second=3000000",
 )
+QUICK_FAULTS = (
+    "kill",
+    "pause",
+    "terminate",
+    "restart_database",
+    "promote_standby",
+    "break_store",
+    "silence_database_host",
+    "refuse_connections",
+    "expire_credentials",
+    "break_cache",
+)
+ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "restore_drill")
 
 
 class Chaos:
     """The system under test, with the interface that `History` expects of a broker."""
 
-    FAULTS = (
-        "kill",
-        "pause",
-        "terminate",
-        "restart_database",
-        "promote_standby",
-        "break_store",
-        "silence_database_host",
-        "silence_connections",
-        "refuse_connections",
-        "expire_credentials",
-        "break_cache",
-        "empty_object",
-        "restore_drill",
-    )
-
-    def __init__(self, cleanup, folder, seaweedfs, seed):
+    def __init__(self, cleanup, folder, seaweedfs, faults, seed):
+        self._faults = faults
         self.dice = Random(seed)
         self.on_request = lambda: None
         self._enter, self._folder = cleanup.enter_context, folder
@@ -83,7 +81,7 @@ class Chaos:
         return self.cluster.addresses.split(",")
 
     async def fail(self):
-        self._schedule = self._schedule or self.dice.sample(self.FAULTS, len(self.FAULTS))
+        self._schedule = self._schedule or self.dice.sample(self._faults, len(self._faults))
         fault = self._schedule.pop()
         print(time.strftime("%X"), fault)
         await asyncio.to_thread(getattr(self, fault))
@@ -222,22 +220,22 @@ async def disconnecting(chaos, work):
 
 
 @pytest.mark.parametrize(
-    ("rounds", "at_least"),
+    ("faults", "rounds", "at_least"),
     [
-        pytest.param(1, 10_000, marks=pytest.mark.timeout(900)),
-        pytest.param(4, 1_000_000, marks=[pytest.mark.soak, pytest.mark.timeout(3600)]),
+        pytest.param(QUICK_FAULTS, 1, 10_000, id="quick", marks=pytest.mark.timeout(900)),
+        pytest.param(ALL_FAULTS, 4, 1_000_000, id="long", marks=[pytest.mark.soak, pytest.mark.timeout(3600)]),
     ],
 )
-def test_acknowledged_data_survives(tmp_path, seaweedfs, rounds, at_least):
+def test_acknowledged_data_survives(tmp_path, seaweedfs, faults, rounds, at_least):
     with ExitStack() as cleanup:
-        chaos, numbers = Chaos(cleanup, tmp_path, seaweedfs, seed=rounds), Numbers()
+        chaos, numbers = Chaos(cleanup, tmp_path, seaweedfs, faults, seed=rounds), Numbers()
         with sync.Admin(chaos.cluster.address) as admin:
             configs = {"min.insync.replicas": "2", "segment.bytes": str(4 << 20)}
             admin.create_topic(TOPIC, partitions=NUMBERED_PARTITIONS, replication_factor=3, configs=configs)
             admin.create_topic("t", partitions=PARTITIONS)
         clients = [spawn(cleanup, work, chaos.cluster.addresses) for work in (numbers.write, numbers.verify)]
 
-        history = asyncio.run(disconnecting(chaos, History(chaos).run(rounds * len(Chaos.FAULTS))))
+        history = asyncio.run(disconnecting(chaos, History(chaos).run(rounds * len(faults))))
 
         chaos.check_liveness()
         numbers.should_stop.set()
@@ -254,4 +252,4 @@ def test_acknowledged_data_survives(tmp_path, seaweedfs, rounds, at_least):
     records, commits = numbers.sent * NUMBERED_PARTITIONS, sum(one.outcome == COMMITTED for one in history.attempts)
     print(f"verified {records} records and {len(history.attempts)} transactions, {commits} of them committed")
     assert records >= at_least
-    assert commits >= rounds * len(Chaos.FAULTS)
+    assert commits >= rounds * len(faults)

@@ -131,7 +131,8 @@ def test_coordinators_load_logs_that_have_lost_rows(tmp_path, tool, sql, cluster
     serve(tmp_path / "source", abort_then_commit, SMALL_COORDINATORS)
     tool("import", tmp_path / "source")
     serve(tmp_path / "cache", commit_offsets, cluster_settings)
-    sql("delete from segment where base_offset = 3; delete from wal where seq <= 3")
+    sql("delete from segment where base_offset = 3")
+    sql("delete from wal where seq in (select min(seq) from wal group by substr(directory, 1, 16))")  # by topic id
 
     damaged = {one["partition"] for one in tool("accept-loss", "--yes")["losses"]}
 
