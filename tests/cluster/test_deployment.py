@@ -22,7 +22,7 @@ PROGRAMS = Path(OTTLA).parent
 
 
 def test_the_pages_commands_work(tmp_path, postgres, database_url, cluster_settings, request):
-    pages = [ROOT / f"docs/cluster-{task}.md" for task in ("operations", "migration", "backup")]
+    pages = [ROOT / "docs" / name for name in ("cluster-operations.md", "cluster-migration.md", "cluster-backup.md")]
     blocks = [block.text for page in pages for block in left_to(page, request.node.nodeid)]
     examples = [line for path, context in leaf_commands() if "cluster " in path for line in example_lines(context)]
     assert set(examples) <= set("\n".join(blocks).splitlines())
