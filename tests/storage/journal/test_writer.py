@@ -107,7 +107,14 @@ def test_compaction_waits_until_the_entries_of_a_segment_are_released():
 def test_a_moved_log_leaves_no_entries_behind_and_uses_its_new_journal():
     storage = journaling()
     storage.append(A)
+    storage.failing.add(("pwrite", JOURNAL))
     storage.manager.directory_admin.move_to_directory(A, "/more")
+    storage.offload.run_all()
+    assert storage.manager.log(A).directory == f"/data/{A}"
+    storage.failing.clear()
+    storage.advance(60)
+    storage.clock.advance(1)
+    storage.timers.run_due(storage.clock.monotonic())
     while storage.offload.work or storage.offload.callbacks:
         storage.check_durable()
         storage.offload.run_loop()
