@@ -188,7 +188,9 @@ def test_entries_outlive_a_failed_flush_of_their_segment():
     expected = storage.contents()
     storage.stop()
     storage.check_durable(expected)
-    Storage(storage.disk.kill()).check_durable(expected)
+    disk = storage.disk.kill()
+    disk.remove(f"/data/{A}/flush-failed")  # a failing disk may not have taken this marker either
+    Storage(disk).check_durable(expected)
 
 
 def test_a_failed_creation_leaves_no_file_and_is_retried():
