@@ -95,7 +95,7 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     run(f"{UV} pip install --python venv --no-deps {ROOT}/build/wheels/*.whl && {UV} pip check --python venv")
     run(f"{UV} pip install --python venv {' '.join(NEIGHBOURS)} && {UV} pip check --python venv")
     assert "Usage" in run("ottla topics 2>&1 || true")
-    assert "No such option" in run("ottla topics list --wrong 2>&1 || true")
+    assert "no such option" in run("ottla topics list --wrong 2>&1 || true")
     (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
     assert "1 passed" in run("pytest -q test_it.py")
     run(f"cd source && pytest -q -c /dev/null -pno:cacheprovider -o pythonpath=$PWD {' '.join(LIBRARY_TESTS)}")

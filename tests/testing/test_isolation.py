@@ -106,6 +106,19 @@ def test_fork(ottla_broker):
     assert ottla_broker.topics() == ["t"]
 """
 
+LATE_IMPORTS = """
+import pytest
+
+def test_without_a_broker(fs_module): ...
+
+@pytest.mark.parametrize("offset", [0, 1])
+def test_it(fs_module, ottla_session_broker, ottla_broker, offset):
+    from ottla.client import sync
+    with sync.Producer(ottla_session_broker.address) as producer:
+        assert producer.send("t", b"x").offset == offset
+    ottla_broker.restore(ottla_session_broker.snapshot())
+"""
+
 GEVENT = """
 import gevent
 
@@ -119,6 +132,11 @@ def test_it(ottla_broker):
 def test_patched_time_threads_and_files(run_pytest):
     output = run_pytest(EXERCISE + PATCHED, "--tb=short", "-pfakefs", "-ptimeout", "--timeout=60")
     assert "\n10 passed" in output, output
+
+
+def test_first_imports_under_pyfakefs(run_pytest):
+    output = run_pytest(LATE_IMPORTS, "--tb=short", "-pfakefs")
+    assert "\n3 passed" in output, output
 
 
 def test_gevent(run_pytest):

@@ -20,6 +20,7 @@ __all__ = ["ottla_broker", "ottla_session_broker"]
 _MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None)"
 _OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
 _BROKERS: pytest.StashKey[list[EmbeddedBroker]] = pytest.StashKey()
+_PYFAKEFS_FIXTURES = ("fs", "fs_class", "fs_module", "fs_session")
 _INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version")
 _UNKNOWN_INI_OPTIONS: pytest.StashKey[list[str]] = pytest.StashKey()
 
@@ -45,6 +46,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"{_MARKER}: configure the ottla_broker fixture.")
     config.pluginmanager.register(_UnknownIniOptions(config.stash.setdefault(_UNKNOWN_INI_OPTIONS, [])))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes."""
+    fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
+    if fixtures.intersection(__all__) and fixtures.intersection(_PYFAKEFS_FIXTURES):
+        for module in ("testing.embedded", "client.sync", "client.properties"):
+            import_module(f"ottla.{module}")
 
 
 @pytest.fixture
