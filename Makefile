@@ -36,6 +36,8 @@ KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
+SEED ?=
+SEED_COUNT ?= 2000
 MINUTES ?= 10
 SERVE ?=
 PORT ?= 9092
@@ -43,7 +45,7 @@ HTTP ?= 127.0.0.1:9080
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz lint docs bench groups gate crash soak lock clean
+.PHONY: help serve cluster build test test-compiled test-pure test-install test-cluster clients interop suites fuzz simulate lint docs bench groups gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -162,6 +164,9 @@ suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run th
 
 fuzz: $(INSTALLED) ## fuzz requests, batches and files (FUZZ_SECONDS=5 per target)
 	@FUZZ_SECONDS=$(FUZZ_SECONDS) $(PYTEST) --timeout $$(($(FUZZ_SECONDS) + 120)) tests/fuzz
+
+simulate: $(INSTALLED) ## simulate months of faults on a whole broker (SEED_COUNT=2000 seeds from SEED, by default a random one)
+	@$(BIN)/python -m tests.simulation $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
 
 lint: $(DEPENDENCIES) ## check style, types and import contracts
 	$(BIN)/ruff check

@@ -2,6 +2,9 @@
 
 import asyncio
 
+import pytest
+
+from ottla.errors import KafkaStorageError
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
@@ -13,6 +16,12 @@ from tests.simulation.scripted import simulated
 
 def problems(world):
     return "\n".join(problem.message for problem in world.machine.process.server.broker.health.problems())
+
+
+async def after_next_write(world):
+    written_bytes = world.device.written_bytes
+    while world.device.written_bytes == written_bytes:
+        await asyncio.sleep(0)
 
 
 async def open_transaction(world, client):
@@ -79,9 +88,7 @@ async def test_a_timeout_on_a_full_disk_is_reported_and_retried(world, client):
 async def test_a_marker_that_cannot_be_written_is_reported(world, client):
     producer, transaction = await open_transaction(world, client)
     ending = asyncio.create_task(producer.end(transaction, commit=True))
-    written_bytes = world.device.written_bytes
-    while world.device.written_bytes == written_bytes:  # until the prepare record is appended
-        await asyncio.sleep(0)
+    await after_next_write(world)  # of the prepare record
     world.device.capacity_bytes = 0
     await asyncio.sleep(5)
     assert "cannot write a transaction marker of producer 0, retrying: t-0" in problems(world)
@@ -134,3 +141,41 @@ async def test_the_directory_of_a_moved_log_is_recorded_once_the_disk_works(worl
     world.device.heal()
     await asyncio.sleep(5)
     assert broker.image.topic("t").partitions[0].directories == (directory_id,)
+
+
+@simulated({"metadata.log.segment.ms": HOUR * 1000})
+async def test_a_broker_that_cannot_reserve_metadata_space_is_not_ready(world, client):
+    topic = await client.create("t", 1, {})
+    await world.loop.leap(DAY)
+    world.device.reserved.clear()
+    world.device.capacity_bytes = world.machine.disk.used_bytes() + 1_000
+    await client.configure(topic, "segment.ms", 1)  # rolls the metadata log
+    with pytest.raises(KafkaStorageError):
+        await client.create("other", 1, {})
+    assert "The disk is full" in world.machine.readiness_problems()[0]
+    world.device.heal()
+    await client.check_ready()
+
+
+@simulated()
+async def test_a_partition_whose_flush_waits_for_descriptors_is_offline(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    await client.fetch(partition, 0)
+    appending = asyncio.create_task(client.append(partition))
+    await after_next_write(world)
+    world.device.max_open_files = 0
+    await asyncio.sleep(1)
+    assert world.machine.process.server.broker.health.offline_partitions() == {("t", 0)}
+    world.device.heal()
+    await appending
+
+
+@simulated()
+async def test_a_log_without_a_topic_is_reported(world, client):
+    await client.check_writes((await client.create("t", 1, {})).partitions)
+    await world.machine.stop()
+    disk = world.machine.disk
+    disk.make_directory("/data/t-1")
+    disk.write("/data/t-1/partition.metadata", disk.read("/data/t-0/partition.metadata"))
+    await world.machine.start()
+    assert "t-1 belongs to no topic" in problems(world)

@@ -121,7 +121,7 @@ class Auditor(Admin):
         await self.world.eventually(self._check_files)
         if self.world.has_metrics:
             problems = [one for one in await self.world.machine.metrics() if one.startswith("ottla_problems")]
-            require(not problems, "false alarm", problems)
+            require(all("stray-log" in one for one in problems), "false alarm", problems)
 
     async def _check_compaction(self, partition):
         if "min.cleanable.dirty.ratio" in partition.topic.settings:
@@ -136,9 +136,10 @@ class Auditor(Admin):
         obsolete = list(filter(OBSOLETE_FILE.search, paths))
         require(not obsolete, "obsolete files", obsolete)
         directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
-        if self.world.machine.starts > 1:  # the log of a topic whose creation was lost is set aside, never deleted
-            directories = {name for name in directories if not name.endswith("-stray")}
         orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))
+        if orphans and self.world.machine.starts > 1:  # a log that startup finds without a topic is reported and kept
+            reported = {problem.subject for problem in self.world.machine.process.server.broker.health.problems()}
+            orphans = {name for name in orphans - reported if not name.endswith("-stray")}
         require(not orphans, "logs of deleted topics", orphans)
         require(not disk.leaked_files(), "leaked descriptors", disk.leaked_files())
         snapshots = [path for path in paths if re.search(r"[1-9]\d*-\d+\.checkpoint$", path)]

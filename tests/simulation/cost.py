@@ -79,6 +79,7 @@ async def constant_cost(world, auditor):
         require(last <= 1.25 * first, "growing writes", operation.__name__, written)
         await world.loop.leap(HOUR, steps=2)
         await world.loop.leap(400 * DAY, steps=4)
+        await world.loop.leap(HOUR)
         sizes.append(_count_objects(world.machine.process.server))
         timers.append(len(world.machine.process.server.timers))
     require(timers[1] - timers[0] < REPETITIONS / 2, "growing timers", operation.__name__, timers)

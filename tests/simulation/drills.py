@@ -1,11 +1,9 @@
 """Workloads that need the broker to themselves. A run performs some between its episodes, on the aged broker."""
 
-import asyncio
 from collections import Counter
 
-from tests.simulation.audit import EARLIEST
 from tests.simulation.clients.share import ShareGroup
-from tests.simulation.loop import DAY, HOUR
+from tests.simulation.loop import DAY
 from tests.simulation.model import require
 
 
@@ -33,21 +31,38 @@ async def share_backlog(world, auditor):
     await auditor.must(auditor.delete, topic)
 
 
-async def retention_on_a_full_disk(world, auditor):
-    """Retention frees space without needing any."""
-    topic = await auditor.must(auditor.create, "expiring", 1, {"retention.ms": HOUR * 1000})
+async def freeing_a_full_disk(world, auditor):
+    """Retention, a lower retention limit and deletions free space without needing any, at any age of the broker."""
+    remedy = world.random.choice(("wait", "configure", "trim", "delete"))
+    topic = await auditor.must(
+        auditor.create, "large", 1, {"retention.ms": 15 * DAY * 1000 if remedy == "wait" else -1}
+    )
     (partition,) = topic.partitions
     await auditor.check_writes([partition] * world.random.randint(1, 5))
-    await asyncio.sleep(1)
-    world.device.capacity_bytes = world.machine.disk.used_bytes()
-    await world.loop.leap(DAY, steps=4)
-    start_offset = await auditor.must(auditor.list_offset, partition, EARLIEST)
+    if world.machine.starts > 1:
+        await world.machine.stop()
+        await world.machine.start()
+    await world.loop.leap(world.random.choice((1, 10 * DAY)))
+    if remedy == "trim":  # as in Kafka, this never deletes the active segment
+        await auditor.must(auditor.configure, topic, "segment.ms", 1)
+        await auditor.check_writes([partition])
+    world.trace("fault: full disk; remedy:", remedy)
+    world.device.capacity_bytes = world.random.choice((0, world.machine.disk.used_bytes()))
+    if remedy == "configure":
+        topic.settings["retention.ms"] = 1
+        await auditor.must(auditor.configure, topic, "retention.ms", 1)
+    elif remedy == "trim":
+        await auditor.must(auditor.trim, partition, partition.end_offset)
+    elif remedy == "delete":
+        await auditor.must(auditor.delete, topic)
+    await world.loop.leap(80 * DAY, steps=4)
     files = world.machine.disk.contents()
-    kept = [path for path, data in files.items() if f"/{partition}/" in path and ".log" in path and data]
-    require(start_offset == partition.end_offset and not kept, "retention needs space", partition, start_offset, kept)
+    kept = [path for path, data in files.items() if f"/{partition}" in path and f"{0:020}.log" in path and data]
+    require(not kept, "freeing space needs space", remedy, kept)
     world.device.heal()
-    await auditor.check_writes([partition])
-    await auditor.must(auditor.delete, topic)
+    if not topic.is_deleted:
+        await auditor.check_writes([partition])
+        await auditor.must(auditor.delete, topic)
 
 
 async def outage(world, auditor):

@@ -19,7 +19,7 @@ from tests.simulation.clients.producers import Producer, TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
-from tests.simulation.drills import outage, retention_on_a_full_disk, share_backlog
+from tests.simulation.drills import freeing_a_full_disk, outage, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import require
@@ -31,7 +31,7 @@ DRILLS = {
     outage: 0.1,
     share_backlog: 0.04,
     corruption: 0.04,
-    retention_on_a_full_disk: 0.04,
+    freeing_a_full_disk: 0.1,
     constant_cost: 0.03,
 }
 """The probability of each after an episode."""

@@ -119,7 +119,7 @@ class Broker:
 
     def load(self) -> None:
         """Create the partitions of every topic in the metadata, and load the coordinators."""
-        self.topics.load()
+        self.topics.load(self.health)
         self.coordinators.load()
 
     def close(self) -> None:

@@ -20,6 +20,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
+from ottla.health import Health, Problem
 from ottla.model import (
     ZERO_TOPIC_ID,
     TopicId,
@@ -83,7 +84,7 @@ class Topics:
                 raise InconsistentTopicId
         return topic.any_partition(entry.partition)
 
-    def load(self) -> None:
+    def load(self, health: Health) -> None:
         """Create the partitions of every topic in the metadata. Logs are opened on first use."""
         stored = set(self._log.partitions())
         for image in self._metadata.view.topics():
@@ -91,7 +92,10 @@ class Topics:
         known = {partition.topic_partition for topic in self.by_name.values() for partition in topic.partitions}
         for stray in sorted(stored - known):
             if not stray.topic.startswith("__cluster_metadata"):
-                _log.warning("ignoring a log that belongs to no topic", extra={"partition": str(stray)})
+                message = (
+                    f"the log {stray} belongs to no topic; if that was deleted, stop the broker and remove the log"
+                )
+                health.report(Problem("stray-log", str(stray), message), _log)
 
     def add(self, image: TopicImage) -> None:
         """Create a topic's partitions, or only the added ones if the topic is known."""

@@ -336,11 +336,13 @@ class MemoryFileSystem:
     def sync_directory(self, path: str) -> None:
         if path not in self._directories:
             raise _missing(path)
-        waiting = self._changes
-        self._changes = [change for change in waiting if os.path.dirname(change.path) != path]
+        waiting, self._changes = self._changes, []
+        parent = path.rstrip("/")
         for change in waiting:
-            if os.path.dirname(change.path) == path:
+            if change.path.rpartition("/")[0] == parent:
                 change.apply(self._durable_names)
+            else:
+                self._changes.append(change)
 
     def sync_volume(self, path: str) -> bool:
         return False

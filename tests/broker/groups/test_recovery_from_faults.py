@@ -134,3 +134,15 @@ def test_a_shard_that_could_not_be_read_is_loaded_later(bench):
     del bench.store.load
     bench.advance(2)
     assert bench.committed() == {("t", 0): 7}
+
+
+@pytest.mark.parametrize("failure", [None, DISK_FULL])
+def test_a_classic_member_that_dies_during_an_upgrade_expires(bench, failure):
+    classic = bench.member().join()
+    bench.advance(0)
+    classic.sync(**{classic.member_id: b""})
+    bench.store.failure = failure
+    bench.consumer("a", "t").join()
+    bench.store.failure = None
+    bench.advance(11)
+    assert list(bench.coordinator.find("g").members) == ([] if failure else ["a"])

@@ -35,7 +35,8 @@ class Admin(Client):
         elif self.world.chance(0.5) and "," in self.world.settings["log.dirs"]:
             await self.move(self.random.choice(topic.partitions))
         elif not topic.is_compacted:
-            await self.trim(self.random.choice(topic.partitions))
+            partition = self.random.choice(topic.partitions)
+            await self.trim(partition, self.random.randint(0, partition.end_offset))
 
     async def create(self, name, count, settings):
         configs = [{"name": setting, "value": str(value)} for setting, value in settings.items()]
@@ -66,8 +67,7 @@ class Admin(Client):
         resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic.name, "configs": configs}
         check((await self.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])).responses[0].error_code)
 
-    async def trim(self, partition):
-        offset = self.random.randint(0, partition.end_offset)
+    async def trim(self, partition, offset):
         partition.trimmed_to = max(partition.trimmed_to, offset)
         response = await self.call("DELETE_RECORDS", topics=topics_field(partition, offset=offset), timeout_ms=30_000)
         check(response.topics[0].partitions[0].error_code)

@@ -38,10 +38,11 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Shard, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem
-from ottla.model import METADATA_TOPIC, TopicId
+from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)
 
+DISK_FULL: Final = "The disk is full: only topic deletions and config changes are accepted."
 METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
 
 
@@ -94,6 +95,7 @@ class LocalController(MetadataController):
         self._store = store
         self._max_record_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
         self._epoch = 0
+        self._lacks_space = False
         self._last_ticket: Ticket | None = None
         self._snapshot_problem: Problem | None = None
         self._snapshot_timer: SnapshotTimer | None = None
@@ -182,7 +184,8 @@ class LocalController(MetadataController):
 
     def _append(self, records: Sequence[MetadataRecord], *, needs_space: bool = False) -> Ticket:
         if needs_space and not self._store.has_space():
-            raise KafkaStorageError("The disk is full: only topic deletions and config changes are accepted.")
+            self._lacks_space = True
+            raise KafkaStorageError(DISK_FULL)
         version = self._state.metadata_version
         values = [encode_record(record, version) for record in records]
         ticket = self._store.append(METADATA_SHARD, [StateRecord(None, value) for value in values], self._epoch)
@@ -207,7 +210,11 @@ class LocalController(MetadataController):
 
     def problems(self) -> list[Problem]:
         """A check for `Health`."""
-        return [] if self._snapshot_problem is None else [self._snapshot_problem]
+        problems = [] if self._snapshot_problem is None else [self._snapshot_problem]
+        self._lacks_space = self._lacks_space and not self._store.has_space()
+        if self._lacks_space:  # new producers and each partition's first write after startup fail too
+            problems.append(Problem("metadata", TopicPartition(*METADATA_SHARD), DISK_FULL, is_outage=True))
+        return problems
 
     def snapshot(self) -> None:
         """Write a snapshot, so that earlier records can be deleted."""

@@ -77,10 +77,18 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         """Commit a draft. Raises `NotCoordinator`, leaving the state unchanged."""
         group_id = draft.group.group_id
         replaced = self._shard.groups.get(group_id)
-        if isinstance(replaced, ClassicGroup) and draft.records:
-            for member in list(replaced.members.values()):
-                member.dismiss(RebalanceInProgress(), include_id=True)
-        super().commit(draft)
+        if not isinstance(replaced, ClassicGroup) or not draft.records:
+            super().commit(draft)
+            return
+        for classic in list(replaced.members.values()):
+            classic.dismiss(RebalanceInProgress(), include_id=True)  # ends its session, so both outcomes start one
+        try:
+            super().commit(draft)
+        except KafkaError:
+            self._classic.start_sessions(replaced)
+            raise
+        for member in draft.group.members.values():
+            self.start_session(group_id, member)
 
     def _forget_group(self, group_id: str) -> None:
         super()._forget_group(group_id)
