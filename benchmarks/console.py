@@ -146,7 +146,7 @@ def main() -> None:
     text = f"{sheet.format()}\n* Measured on {describe_machine()}, at load average {os.getloadavg()[0]:.1f}."
     print(text)
     if page is not None:
-        write_into(page, text, "benchmark")
+        write_into(page, text, "console")
 
 
 if __name__ == "__main__":

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import argparse
-from pathlib import Path
 
 from benchmarks.loads import PRODUCE_ONE
 from benchmarks.overhead import measure_overhead, with_flags
-from benchmarks.report import describe_machine, write_into
+from benchmarks.report import describe_machine
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import started
 
@@ -16,7 +15,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=40, help="(%(default)s)")
     parser.add_argument("--seconds", type=float, default=0.2, help="per round and broker (%(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update this page")
     options = parser.parse_args()
     lines = ["| Flush policy | Added CPU per single-record Produce request |", "|---|---|"]
     for policy, system in (("fsync", SYSTEMS["ottla"]), ("os", SYSTEMS["ottla-os"])):
@@ -26,8 +24,6 @@ def main() -> None:
         lines.append(f"| `{policy}` | {overhead} |")
     text = "\n".join([*lines, "", f"Medians of {options.rounds} alternating rounds on {describe_machine()}."])
     print(text)
-    if options.write:
-        write_into(options.write, text, "metrics")
 
 
 if __name__ == "__main__":

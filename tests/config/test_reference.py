@@ -52,5 +52,5 @@ def test_where_our_default_differs_the_sentence_says_why() -> None:
 
 def test_pages_name_every_table() -> None:
     page = settings_page()
-    assert all(f"**`{name}`**" in page for _, _, _, table in SECTIONS for name in table)
+    assert all(f"\n### {name}\n" in page for _, _, _, table in SECTIONS for name in table)
     assert "| 1 | `OFFSET_OUT_OF_RANGE` |" in errors_page()

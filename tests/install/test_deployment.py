@@ -1,4 +1,4 @@
-"""What docs/operations.md has people copy into production, done under another root directory: the unit, and the image.
+"""The unit and the image of docs/operations/deployment.md, installed under another root directory.
 
 Commands are those of the page and of the Containerfile; only the directories that root would own are moved into a
 temporary one. `systemctl` is played by this test, which does with the unit's lines what systemd does, and so are
@@ -57,7 +57,7 @@ def test_the_page_installs_a_service_that_starts(tmp_path: Path, request: pytest
         (work / name).symlink_to(ROOT / name)
     (work / "server.properties").write_text("listeners=PLAINTEXT://127.0.0.1:0\n")
     shims = played(tmp_path / "played", "systemctl")
-    (block,) = left_to(ROOT / "docs/operations.md", NAME + request.node.name)
+    (block,) = left_to(ROOT / "docs/operations/deployment.md", NAME + request.node.name)
 
     shell(moved(block.text, root).replace("python3 -m venv", f"{sys.executable} -m venv"), work, environment(shims))
 
@@ -177,7 +177,7 @@ def is_in_context(path: str) -> bool:
 
 def test_the_page_builds_and_runs_the_image(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     """The page's commands ask for that file, and for the port, the volume and the name that it has."""
-    (block,) = left_to(ROOT / "docs/operations.md", NAME + request.node.name)
+    (block,) = left_to(ROOT / "docs/operations/deployment.md", NAME + request.node.name)
     shims = played(tmp_path / "played", "podman")
 
     shell(block.text, ROOT, environment(shims))

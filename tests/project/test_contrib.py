@@ -43,6 +43,6 @@ def test_a_start_that_checks_large_logs_is_not_cut_short() -> None:
 
 
 def test_the_page_copies_files_that_are_there() -> None:
-    page = (ROOT / "docs/operations.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/operations/deployment.md").read_text(encoding="utf-8")
     for file in set(re.findall(r"contrib/[\w.]+", page)):
         assert (ROOT / file).is_file(), file

@@ -151,7 +151,7 @@ def test_every_command_setting_error_and_api_is_documented() -> None:
         for parameter in context.command.params:
             if isinstance(parameter, click.Option):
                 assert parameter.help, f"{path}: {parameter.name} has no help"
-    assert all(f"**`{name}`**" in settings for _, _, _, table in SECTIONS for name in table)
+    assert all(f"\n### {name}\n" in settings for _, _, _, table in SECTIONS for name in table)
     assert all(f"| {code} | `{error.name}` |" in errors for code, error in ERRORS.items())
     assert all(f"| {key} | {api.name} |" in apis for key, api in API.items())
     assert set(Router().served()) <= set(API)

@@ -63,7 +63,7 @@ SECTIONS: Final[tuple[tuple[str, str, Scope, Mapping[str, Setting]], ...]] = (
 def settings_page() -> str:
     """Return `settings.md`."""
     return SETTINGS_HEAD + "".join(
-        f"\n## {title}\n\n{introduction}\n\n" + "".join(_setting_lines(scope, table))
+        f"\n## {title}\n\n{introduction}\n" + "".join(_setting_sections(scope, table))
         for title, introduction, scope, table in SECTIONS
     )
 
@@ -76,9 +76,9 @@ def errors_page() -> str:
     )
 
 
-def _setting_lines(scope: Scope, table: Mapping[str, Setting]) -> Iterator[str]:
+def _setting_sections(scope: Scope, table: Mapping[str, Setting]) -> Iterator[str]:
     for name, setting in table.items():
-        yield f"* **`{name}`** ({'; '.join(facts(setting))}). {sentence(scope, name)}\n"
+        yield f"\n### {name}\n\n{sentence(scope, name)}\n\nType {'; '.join(facts(setting))}.\n"
 
 
 def facts(setting: Setting) -> Iterator[str]:
