@@ -84,3 +84,11 @@ def test_releasing_unclaimed_records_cannot_exhaust_the_delivery_limit(clock):
     assert locks.unclaimed() == []
     clock.advance(2)
     assert [lock.record.offset for lock in locks.unclaimed()] == [0]
+
+
+def test_records_that_were_never_acknowledged_are_reported(clock, caplog):
+    locks = acquire(clock, [1] * 3)
+    locks.take(2)
+    clock.advance(30)
+    assert locks.due_for_renewal() == []
+    assert "2 were not acknowledged" in caplog.text

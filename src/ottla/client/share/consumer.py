@@ -24,12 +24,7 @@ from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.serializers import Deserializer
 from ottla.client.share.member import ShareMember
 from ottla.client.share.records import Deserializers, ShareRecord
-from ottla.client.validation import (
-    checked_arguments,
-    conform,
-    hot_path,
-    wrong_type,
-)
+from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType
 

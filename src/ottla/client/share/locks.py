@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -18,6 +19,8 @@ MAX_IDLE_SECONDS: Final = 300.0
 """Buffered records are renewed for this long after the application's last activity."""
 UNCLAIMED_SECONDS: Final = 1.0
 """How long a record that no poll has taken waits for the next one before it is released."""
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True, eq=False)
@@ -93,6 +96,12 @@ class Locks:
     def drop(self, is_lost: Callable[[Lock], bool]) -> None:
         self._held = {key: lock for key, lock in self._held.items() if not is_lost(lock)}
 
+    def _drop_expired(self) -> None:
+        expired = {lock for lock in self._held.values() if lock.is_expired}
+        self.drop(expired.__contains__)
+        if count := sum(not lock.is_buffered for lock in expired):
+            _log.warning("records may be delivered again: %d were not acknowledged before their locks expired", count)
+
     def take(self, max_records: int) -> list[ShareRecord]:
         """Hand out buffered records whose locks are still held, or raise a reported error."""
         self._active_at = self._polled_at = real_monotonic()
@@ -140,7 +149,7 @@ class Locks:
 
         Records returned with or after one that is being processed are waiting for it. Earlier ones were passed over.
         """
-        self.drop(lambda lock: lock.is_expired)
+        self._drop_expired()
         now = real_monotonic()
         oldest = min([self._oldest_processed, *(lock.poll for lock in self._held.values() if lock.block)])
         self._oldest_processed = math.inf

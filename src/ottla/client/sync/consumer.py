@@ -20,11 +20,7 @@ from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.loop_thread import CallbackQueue, shared_loop
 from ottla.client.serializers import Deserializer
 from ottla.client.sync.base import Client, blocking, opened
-from ottla.client.validation import (
-    checked_arguments,
-    conform,
-    hot_path,
-)
+from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
