@@ -22,6 +22,7 @@ from tests.support.polling import wait_until
 
 SEGMENT_BYTES: Final = 100_000
 _AGE: Final = """
+    alter table ottla.segment set unlogged;  -- only to fill it faster
     delete from ottla.wal;
     update ottla.partition set sealed_end = {hours};
     insert into ottla.segment
@@ -34,6 +35,7 @@ _AGE: Final = """
 
 
 def led_bytes(brokers: Brokers, node: int) -> int:
+    time.sleep(2)  # frequent requests for all partitions would slow the broker down
     with brokers.connect(node) as connection:
         (directory,) = connection.call(DescribeLogDirsRequest(topics=None), 1).results
     return sum(one.partition_size for topic in directory.topics for one in topic.partitions)

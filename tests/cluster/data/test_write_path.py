@@ -107,8 +107,16 @@ async def test_tiny_objects_are_packed(cluster):
 async def test_a_stuck_upload_is_overtaken_and_collected(cluster, monkeypatch):
     monkeypatch.setattr(uploader, "MAX_HEDGES", 1)
     node = await cluster.start(TP)
-    stored, _ = node.hold_next_upload()
-    await asyncio.gather(node.write(LARGE), stored.wait())
+    put, stored = node.store.put, []
+
+    async def first_response_is_lost(key, data):
+        await put(key, data)
+        stored.append(key)
+        if len(stored) == 1:
+            await asyncio.Event().wait()
+
+    node.store.put = first_response_is_lost
+    await node.write(LARGE)
     node = await cluster.fail_over(node)
     assert len(await cluster.objects()) == 2
     await node.jobs.collector.find_orphans()
