@@ -179,3 +179,16 @@ async def test_a_log_without_a_topic_is_reported(world, client):
     disk.write("/data/t-1/partition.metadata", disk.read("/data/t-0/partition.metadata"))
     await world.machine.start()
     assert "t-1 belongs to no topic" in problems(world)
+
+
+@simulated()
+async def test_the_space_for_deleting_topics_survives_a_failed_append(world, client):
+    topic, device = await client.create("t", 1, {}), world.device
+    device.error_rate = 1
+    with pytest.raises(KafkaStorageError):
+        await client.configure(topic, "segment.ms", 1)
+    device.heal()
+    await client.configure(topic, "segment.ms", 1)
+    device.capacity_bytes = 0
+    await client.delete(topic)
+    assert world.machine.process.server.broker.find_topic("t") is None

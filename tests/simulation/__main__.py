@@ -15,6 +15,7 @@ from tests.simulation.scenario import Scenario
 from tests.simulation.world import World
 
 REPLAY_EVERY = 50
+PROGRESS_EVERY = 25
 
 
 def run_seed(seed, options):
@@ -57,11 +58,13 @@ def main():
     gc.freeze()
     with ProcessPoolExecutor(options.workers) as pool:
         results = (pool.map if options.workers > 1 else map)(partial(check_seed, options=options), seeds)
-        for seed, (failure, seconds) in zip(seeds, results, strict=True):
+        for count, (seed, (failure, seconds)) in enumerate(zip(seeds, results, strict=True), 1):
             cpu_seconds += seconds
             if failure is not None:
                 failures += 1
                 print(f"seed {seed} {failure}", flush=True)
+            if count % PROGRESS_EVERY == 0:
+                print(f"{count} seeds run, {failures} failed", file=sys.stderr)
     print(f"{len(seeds) - failures} of {len(seeds)} seeds from {seeds[0]} passed in {cpu_seconds:.1f} CPU seconds")
     if failures and not options.trace:
         print(f"replay one with: {parser.prog} SEED --trace")

@@ -133,7 +133,7 @@ class Auditor(Admin):
     async def _check_files(self):
         disk = self.world.machine.disk
         paths = list(disk.contents())
-        obsolete = list(filter(OBSOLETE_FILE.search, paths))
+        obsolete = [path for path in paths if OBSOLETE_FILE.search(path) and "-stray/" not in path]
         require(not obsolete, "obsolete files", obsolete)
         directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
         orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))

@@ -14,8 +14,8 @@ from tests.simulation.model import Transaction, require
 REPETITIONS = 40
 """In each of two rounds. Memory is compared after each, once its state has had time to expire."""
 FOREIGN_MODULES = ("tests.", "logging", "asyncio", "_asyncio", "_weakrefset")
-BOUNDED = {"entries in Segment"}
-"""The index of an active segment grows until the segment is full."""
+BOUNDED = {"entries in Segment", "entries in OpenFiles", "SegmentFile"}
+"""Caches whose limits a round is too short to reach."""
 
 
 async def transaction(world, auditor, partition):

@@ -137,6 +137,15 @@ class Disk(MemoryFileSystem):
         self._open_for_sync("sync_file", path)
         super().sync_file(path)
 
+    def sync_inode(self, path, inode):
+        """As on Linux, a write error is also reported once through every descriptor that is open at the time."""
+        try:
+            super().sync_inode(path, inode)
+        except OSError:
+            for file, opened in self.open_files.items():
+                file.has_write_error |= opened is inode
+            raise
+
     def sync_directory(self, path):
         self._open_for_sync("sync_directory", path)
         if self._does_sync_fail(path):
@@ -186,6 +195,8 @@ class Disk(MemoryFileSystem):
 
 
 class DiskFile(MemoryFile):
+    has_write_error = False
+
     def append(self, data):
         self._begin("append", may_fail=False)
         self._files.store(self._inode, self._path, data, self.size(), super().append)
@@ -202,7 +213,13 @@ class DiskFile(MemoryFile):
 
     def sync(self):
         self._begin("sync", may_fail=False)
-        super().sync()
+        try:
+            if self.has_write_error:
+                self._files.device.has_failed_sync = True
+                raise self._files.device.error(errno.EIO, "sync", self._path)
+            super().sync()
+        finally:
+            self.has_write_error = False
 
     def truncate(self, size_bytes):
         self._begin("truncate")

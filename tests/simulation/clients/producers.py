@@ -41,7 +41,10 @@ class Producer(Client):
             await self.initialize()
         partition = self.choose_partition()
         batches = [self.new_batch(partition) for _ in range(self.random.choice((1, 1, 3)))]
-        await self.retry(self._send, partition, batches)
+        await self.retry(self._send, partition, list(batches))
+        if self.world.chance(0.2):  # the responses came after the client's timeout
+            await asyncio.sleep(self.random.uniform(0, 20))
+            await self.retry(self._send, partition, batches[-1:])
 
     async def _send(self, partition, batches):
         sends = [self.produce(partition, writes, sequence=sequence) for sequence, writes in batches]

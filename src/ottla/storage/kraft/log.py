@@ -100,6 +100,7 @@ class MetadataLog:
         "_leader_epoch",
         "_loaded_end",
         "_manager",
+        "_may_lack_reserve",
         "_node_id",
         "_obsolete",
         "_opened",
@@ -146,6 +147,7 @@ class MetadataLog:
         self._reserved_in: Segment | None = None
         """The segment that is preallocated up to `_reserved_bytes`."""
         self._reserved_bytes = 0
+        self._may_lack_reserve = False
         self.record_bytes_since_snapshot = 0
 
     @property
@@ -343,19 +345,24 @@ class MetadataLog:
     def _append(self, batch: bytes) -> Ticket:
         self.record_bytes_since_snapshot += len(batch)
         self._last_timestamp_ms = self._clock.wall_ms()
-        ticket = self._log.append(bytearray(batch), self._leader_epoch, AppendOrigin.RAFT_LEADER)
-        if self._reserved_in is not None:
+        try:
+            ticket = self._log.append(bytearray(batch), self._leader_epoch, AppendOrigin.RAFT_LEADER)
+        except KafkaStorageError:  # truncating a partial write, now or before the next one, releases the reserve
+            self._may_lack_reserve = True
             self.has_space()
+            raise
+        if self.has_space():
+            self._may_lack_reserve = False
         return ticket
 
     def has_space(self) -> bool:
         """Preallocate space for the next records. Returns False if the disk is too full for that.
 
-        The reserve lets topics be deleted on a full disk. There is none before the first call, or on file systems
-        without preallocation.
+        The reserve lets topics be deleted on a full disk. There is none on file systems without preallocation.
         """
         active = self._log.active
-        if self._reserved_in is active and self._reserved_bytes - active.size_bytes >= RESERVE_BYTES // 2:
+        is_reserved = self._reserved_in is active and not self._may_lack_reserve
+        if is_reserved and self._reserved_bytes - active.size_bytes >= RESERVE_BYTES // 2:
             return True
         reserved_bytes = active.size_bytes + RESERVE_BYTES
         try:
