@@ -109,15 +109,14 @@ class FrameBuilder:
         return _ENTRY_BYTES + len(key) + size_bytes <= self._free_bytes
 
     def add(self, key: bytes, base_offset: int, position: int, end_offset: int, data: bytes) -> None:
-        self._parts.append(_ENTRY.pack(base_offset, position, end_offset, len(key), len(data)))
-        self._parts.append(key)
+        self._parts.append(_ENTRY.pack(base_offset, position, end_offset, len(key), len(data)) + key)
         self._parts.append(data)
         self._free_bytes -= _ENTRY_BYTES + len(key) + len(data)
 
     def build(self, journal_id: bytes, generation: int) -> bytes:
-        entries = b"".join(self._parts)
-        head = _FRAME.pack(journal_id, _checksum(generation, entries), generation, len(entries))
-        return b"".join([head, entries, bytes(self._free_bytes % BLOCK_BYTES)])
+        size_bytes = sum(len(part) for part in self._parts)
+        head = _FRAME.pack(journal_id, _checksum(generation, size_bytes, self._parts), generation, size_bytes)
+        return b"".join([head, *self._parts, bytes(self._free_bytes % BLOCK_BYTES)])
 
 
 def read_frames(file: File, header: Header) -> list[Frame]:
@@ -129,7 +128,7 @@ def read_frames(file: File, header: Header) -> list[Frame]:
         end = position + BLOCK_BYTES
         if journal_id == header.journal_id and generation >= header.first_live and size_bytes < file_bytes:
             entries = file.pread(size_bytes, position + _FRAME_BYTES)
-            if crc == _checksum(generation, entries):
+            if crc == _checksum(generation, size_bytes, [entries]):
                 end = position + _FRAME_BYTES + size_bytes
                 end += -end % BLOCK_BYTES
                 frames.append(Frame(generation, position, end, entries))
@@ -148,5 +147,8 @@ def decode_entries(entries: bytes) -> Iterator[tuple[bytes, int, int, int, bytes
         yield entries[data_at - key_bytes : data_at], base_offset, position, end_offset, entries[data_at:at]
 
 
-def _checksum(generation: int, entries: bytes) -> int:
-    return crc32c(entries, crc32c(_CHECKED.pack(generation, len(entries))))
+def _checksum(generation: int, size_bytes: int, parts: list[bytes]) -> int:
+    crc = crc32c(_CHECKED.pack(generation, size_bytes))
+    for part in parts:
+        crc = crc32c(part, crc)
+    return crc
