@@ -41,6 +41,21 @@ def led_bytes(brokers: Brokers, node: int) -> int:
     return sum(one.partition_size for topic in directory.topics for one in topic.partitions)
 
 
+def fail_over(brokers: Brokers, count: int, hours: int) -> None:
+    brokers.start(*NODES)
+    brokers.wait_until_balanced("old")
+    brokers.write_to_each("old", set(range(count)))
+    started = time.monotonic()
+    for node in NODES[1:]:
+        brokers.processes[node].stop(signal.SIGKILL)
+    brokers.write_to_each("old", set(range(count)))
+    print(f"all partitions accept writes after {time.monotonic() - started:.1f} s")
+    wait_until(lambda: led_bytes(brokers, 1) >= count * hours * SEGMENT_BYTES, "the summaries", seconds=600)
+    print(f"all sizes are known after {time.monotonic() - started:.1f} s")
+    time.sleep(30)  # for the first retention pass and collection
+    print(f"peak memory: {brokers.peak_mb(1):.0f} MB")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--partitions", type=int, default=1000)
@@ -57,18 +72,7 @@ def main() -> None:
                 server.stop()
             postgres.sql(_AGE.format(hours=hours, partitions=count, size=SEGMENT_BYTES), url)
             print("table:", postgres.sql("select pg_size_pretty(pg_total_relation_size('ottla.segment'))", url))
-            brokers.start(*NODES)
-            brokers.wait_until_balanced("old")
-            brokers.write_to_each("old", set(range(count)))
-            started = time.monotonic()
-            for node in NODES[1:]:
-                brokers.processes[node].stop(signal.SIGKILL)
-            brokers.write_to_each("old", set(range(count)))
-            print(f"all partitions accept writes after {time.monotonic() - started:.1f} s")
-            wait_until(lambda: led_bytes(brokers, 1) >= count * hours * SEGMENT_BYTES, "the summaries", seconds=600)
-            print(f"all sizes are known after {time.monotonic() - started:.1f} s")
-            time.sleep(30)  # for the first retention pass and collection
-            print(f"peak memory: {brokers.peak_mb(1):.0f} MB")
+            fail_over(brokers, count, hours)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.cluster.delay import delayed
 from benchmarks.java import JavaProgram
 from benchmarks.loads import plural, touch_memory
-from benchmarks.report import format_table, progress, write_into
+from benchmarks.report import COMPARED, HEADINGS, format_table, progress, write_into
 from benchmarks.systems import SYSTEMS, System
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
@@ -97,7 +97,7 @@ def measure(stack: ExitStack, rounds: int) -> str:
     targets["ottla"] = stack.enter_context(started(systems["ottla"]))  # with an empty cache
     for name, target in targets.items():
         cells[name]["replay of 400 MB, MB/s"].append(replay(target))
-    return format_table(cells)
+    return format_table(cells).replace(HEADINGS["ottla"], "Cluster").replace(COMPARED["ottla"], "Cluster ÷ Kafka")
 
 
 def main() -> None:
