@@ -18,12 +18,13 @@ from ottla.client.sync import Consumer, Producer
 from ottla.testing.cluster import broker_in_thread
 
 ON_WINDOWS = """
-import asyncio, os, select, signal, socket, sys
+import asyncio, os, select, signal, socket, sys, time
 import click, rich.console  # they would look for Windows APIs
 sys.modules.update(dict.fromkeys(["fcntl", "resource", "termios", "pwd", "grp", "uvloop", "caio"]))
 del signal.SIGHUP, signal.SIGALRM, signal.SIGPIPE, signal.alarm, asyncio.SelectorEventLoop.add_signal_handler
 del select.poll, select.PIPE_BUF, select.select  # Windows cannot select on pipes or consoles
 del os.fork, os.register_at_fork, os.pread, os.preadv, os.writev, os.O_CLOEXEC, os.O_DIRECTORY, os.getuid
+del time.clock_gettime, time.CLOCK_MONOTONIC
 platform, sys.platform = sys.platform, "win32"
 import ottla.system
 sys.platform = platform

@@ -10,13 +10,17 @@ import heapq
 import time
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns
-_clock_gettime: Final = time.clock_gettime
+_real_monotonic: Final[Callable[[], float]] = (
+    partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else partial(time.monotonic)
+)
+"""Windows lacks `clock_gettime`. `partial` hides a function from freezegun, which searches modules' attributes."""
 
 COMPACT_ABOVE: Final = 64
 """Below this many entries a heap with cancelled timers is not worth rebuilding."""
@@ -24,7 +28,7 @@ COMPACT_ABOVE: Final = 64
 
 def real_monotonic() -> float:
     """Monotonic seconds that advance even if the application's tests freeze or mock `time.monotonic`."""
-    return _clock_gettime(time.CLOCK_MONOTONIC)
+    return _real_monotonic()
 
 
 class Clock(Protocol):
