@@ -73,6 +73,11 @@ def test_every_wrong_argument_is_refused_by_name(ottla_broker):
     assert (ottla_broker.topics(), list(ottla_broker.faults)) == ([], [])
 
 
+def test_an_async_wait_suggests_the_nearest_keyword(ottla_broker):
+    with pytest.raises(TypeError, match="did you mean 'timeout'"):
+        asyncio.run(ottla_broker.wait_for_records_async("t", timout=1))
+
+
 def test_equivalent_values_work(ottla_broker):
     name, number = Enum("Name", {"A": "compact"}, type=str).A, IntEnum("Number", "ONE").ONE
     ottla_broker.create_topic(name, 2.0, configs=[("cleanup.policy", name)])
@@ -85,6 +90,7 @@ def test_equivalent_values_work(ottla_broker):
     ("options", "message"),
     [
         ({"broker": 3}, "did you mean 'brokers'"),
+        ({"settings": {"brokers": 3}}, "pass brokers=3"),
         ({"brokers": 0}, "expected 1 to 32"),
         ({"kafka_version": "1.0"}, "expected one of 2.1"),
         ({"max_versions": {"produce": 7}}, "did you mean 'Produce'"),

@@ -62,6 +62,18 @@ def test_a_misspelt_ini_option_fails_with_the_nearest_match(run_pytest):
     assert "did you mean 'ottla_brokers'" in output, output
 
 
+def test_a_number_in_toml_works_and_a_misnamed_marker_fails(run_pytest, tmp_path):
+    (tmp_path / "pytest.toml").write_text("[pytest]\nottla_brokers = 2")
+    source = """
+import pytest
+def test_toml(ottla_broker): assert len(ottla_broker.nodes) == 2
+@pytest.mark.ottla_broker(brokers=3)
+def test_marker(ottla_broker): ...
+"""
+    output = run_pytest(source, "-o", "strict_markers=false")
+    assert "1 passed" in output and "did you mean ottla(" in output, output
+
+
 def test_the_examples_pass_under_xdist(run_pytest):
     output = run_pytest("", "-pxdist", "-pasyncio", "-panyio", "-n2", str(ROOT / "examples"))
     assert "\n6 passed" in output, output

@@ -35,10 +35,10 @@ def unknown(kind: str, name: object, known: Iterable[str]) -> str:
 
 
 def suggests_keywords(cls: ClassT) -> ClassT:
-    """Make a class's constructor and blocking methods name the nearest match for an unknown keyword argument."""
+    """Make a class's constructor and methods name the nearest match for an unknown keyword argument."""
     for name, method in list(vars(cls).items()):
         is_public = name == "__init__" or not name.startswith("_")
-        if is_public and inspect.isfunction(method) and not inspect.iscoroutinefunction(method):
+        if is_public and inspect.isfunction(method):
             setattr(cls, name, _with_suggestions(method))
     return cls
 
@@ -47,14 +47,19 @@ def _with_suggestions(method: Callable[..., object]) -> Callable[..., object]:
     _, *known = inspect.signature(method).parameters
 
     @wraps(method)
-    def call(*arguments: object, **options: object) -> object:
+    def call(*arguments: object, **options: object) -> Any:
         __tracebackhide__ = True
         for name in options:
             if name not in known:
                 raise TypeError(f"{method.__qualname__}(): {unknown('option', name, known)}")
         return method(*arguments, **options)
 
-    return call
+    @wraps(method)
+    async def call_async(*arguments: object, **options: object) -> object:
+        __tracebackhide__ = True
+        return await call(*arguments, **options)
+
+    return call_async if inspect.iscoroutinefunction(method) else call
 
 
 def check_seconds(name: str, seconds: object, maximum: int = MAX_SECONDS) -> None:

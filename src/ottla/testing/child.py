@@ -11,11 +11,13 @@ import socket
 import threading
 import time
 import traceback
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
-from typing import Any, Final
+from typing import Final
 
+from ottla.testing.options import Options
 from ottla.testing.process.channel import CONTROL_DESCRIPTOR, Channel
+from ottla.testing.process.parent_clock import ParentClock
 from ottla.testing.service import BrokerService
 
 PARENT_CHECK_SECONDS: Final = 0.25
@@ -25,16 +27,17 @@ CLEANUP_SECONDS: Final = 5
 class Brokers:
     """The brokers of the parent process, by number."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: ParentClock) -> None:
+        self._clock = clock
         self._services: dict[int, BrokerService] = {}
         self._numbers = itertools.count()
 
-    def create(self, arguments: Sequence[Any], unused: Iterable[int]) -> int:
+    def create(self, options: Options, unused: Iterable[int]) -> int:
         for number in unused:
             if not self._services[number].is_running():  # otherwise clients may still use its address
                 self._services.pop(number).close()
         number = next(self._numbers)
-        self._services[number] = BrokerService(*arguments)
+        self._services[number] = BrokerService(options, self._clock.wall_ms)
         return number
 
     def call(self, number: int, method: str, *arguments: object) -> object:
@@ -60,9 +63,14 @@ def main(parent_pid: int) -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with closing(Brokers()) as brokers, socket.socket(fileno=CONTROL_DESCRIPTOR) as control:
+    control = socket.socket(fileno=CONTROL_DESCRIPTOR)
+    sockets = _receive_sockets(control, parent_pid)
+    if (first := next(sockets, None)) is None:
+        return
+    with closing(Brokers(ParentClock(first))) as brokers:
         with suppress(KeyboardInterrupt):
-            _accept_channels(control, brokers, parent_pid)
+            for end in sockets:
+                threading.Thread(target=_serve, args=(Channel(end), brokers), daemon=True).start()
         signal.alarm(CLEANUP_SECONDS)  # ends the process even if a broker hangs
     os._exit(0)  # the parent may be waiting, and finalizing the interpreter is slow
 
@@ -74,7 +82,7 @@ def _close_inherited_descriptors() -> None:
                 os.close(descriptor)
 
 
-def _accept_channels(control: socket.socket, brokers: Brokers, parent_pid: int) -> None:
+def _receive_sockets(control: socket.socket, parent_pid: int) -> Iterator[socket.socket]:
     control.settimeout(PARENT_CHECK_SECONDS)
     while os.getppid() == parent_pid:  # a fork of the parent may keep the socket open
         with suppress(TimeoutError):
@@ -82,8 +90,7 @@ def _accept_channels(control: socket.socket, brokers: Brokers, parent_pid: int) 
             if not data:
                 return
             for descriptor in descriptors:
-                channel = Channel(socket.socket(fileno=descriptor))
-                threading.Thread(target=_serve, args=(channel, brokers), daemon=True).start()
+                yield socket.socket(fileno=descriptor)
 
 
 def _serve(channel: Channel, brokers: Brokers) -> None:

@@ -65,7 +65,7 @@ def run(
     with _Child() as child, ExitStack() as stack:
         _log_warnings(stack)
         try:
-            options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version, logs_requests=False)
+            options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version)
             broker = stack.enter_context(closing(BrokerService(options)))
             location = broker.start(parse_overrides(overrides))
             for topic in topics:

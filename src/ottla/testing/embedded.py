@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, cast
 from ottla.client.arguments import as_headers
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.validation import conform
+from ottla.config.values import ConfigError
 from ottla.model import TopicPartition
 from ottla.testing.arguments import (
     check_filters,
@@ -29,7 +30,6 @@ from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
-from ottla.testing.settings import ANY_CLIENT_TIME_SETTINGS
 from ottla.testing.snapshot import Snapshot
 from ottla.testing.waiting import Wait
 
@@ -70,7 +70,9 @@ class EmbeddedBroker:
         kafka_version: str | None = None,
         max_versions: Mapping[str, int | None] | None = None,
     ) -> None:
-        self._settings = {**ANY_CLIENT_TIME_SETTINGS, **to_settings("settings", settings)}
+        self._settings = to_settings("settings", settings)
+        for name in self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions"}:
+            raise ConfigError(f"{name!r} is not a broker setting; pass {name}={self._settings[name]!r} as an argument")
         self._options = Options(
             _PASSWORD if conform("secure", secure, bool) else None,
             conform("brokers", brokers, int),
@@ -193,8 +195,9 @@ class EmbeddedBroker:
         Raises:
             RuntimeError: The broker uses a directory given in its settings.
         """
-        files, seconds = self._service.snapshot()
-        return Snapshot({Path(name): content for name, content in files.items()}, seconds, self._options.brokers)
+        files, seconds, skews_ms = self._service.snapshot()
+        paths = {Path(name): content for name, content in files.items()}
+        return Snapshot(paths, seconds, self._options.brokers, skews_ms)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace all state with a snapshot and remove all faults. Create new clients afterwards.
@@ -211,7 +214,7 @@ class EmbeddedBroker:
         if snapshot.brokers > self._options.brokers:
             raise ValueError(f"the snapshot has {snapshot.brokers} nodes; restore it with brokers={snapshot.brokers}")
         files = {str(path): to_bytes(f"files[{path}]", content) for path, content in snapshot.files.items()}
-        self._service.restore(files, snapshot.advanced_seconds)
+        self._service.restore(files, snapshot.advanced_seconds, snapshot.skews_ms)
 
     def reset(self) -> None:
         """Delete all state, remove all faults and return to the real time. Create new clients afterwards.

@@ -15,6 +15,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
+from ottla.model import TopicPartition
+from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import parse_config
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
@@ -43,7 +45,7 @@ class _Run(NamedTuple):
 class BrokerHost:
     """Owns what outlives a restart. Any thread may call it, and waits while another holds `lock`."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, read_test_time: ReadTime | None) -> None:
         self.lock = threading.RLock()
         self.clock = OffsetClock()
         self.error_log = ErrorLog()
@@ -53,7 +55,8 @@ class BrokerHost:
         self.request_log = RequestLog(self.topology.node_of)
         self.addresses: dict[int, str] = {}
         self.directory = ""
-        self._logs_requests = options.logs_requests
+        self.clock_skew = ClockSkew(read_test_time or self.clock.wall_ms)
+        self._serves_test = read_test_time is not None
         self._cap: VersionCap | None = None
         if options.kafka_version is not None or options.max_versions:
             self._cap = VersionCap(options.kafka_version, options.max_versions)
@@ -88,11 +91,13 @@ class BrokerHost:
         self.topology.node_id = config.node_id
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap)
         server.admission.attach(self.error_log, first=True, fast_path=False)
-        if self._logs_requests:
+        if self._serves_test:
+            server.admission.attach(self.clock_skew)
             server.admission.attach(self.request_log, first=True)
         for interceptor in self._interceptors:
             server.admission.attach(interceptor)
         await server.start()
+        self.clock_skew.reapply(server.broker)
         disk.full = self.disk_faults
         ports = {listener.name: listener.port for listener in server.listeners[: len(config.listeners)]}
         self._listeners = [
@@ -131,9 +136,10 @@ class BrokerHost:
         self.topology.ports.clear()
         self.topology.reset()
 
-    def reset(self, advanced_seconds: float) -> None:
+    def reset(self, advanced_seconds: float, skews_ms: Mapping[TopicPartition, int]) -> None:
         """Forget the history of a stopped server."""
         self.clock.offset_seconds = advanced_seconds
+        self.clock_skew.skews_ms = dict(skews_ms)
         self.error_log.clear()
         self.request_log.clear()
         self.warning_log.lines.clear()

@@ -15,7 +15,6 @@ class Options(NamedTuple):
     brokers: int = 1
     kafka_version: str | None = None
     max_versions: Mapping[str, int | None] = {}
-    logs_requests: bool = True
 
 
 class Login(NamedTuple):

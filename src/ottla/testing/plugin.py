@@ -39,7 +39,8 @@ class _UnknownIniOptions:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("ottla_settings", "Settings of Ottla's test brokers, one KEY=VALUE per line.", type="linelist")
     parser.addini("ottla_secure", "Whether Ottla's test brokers require TLS and SASL.", type="bool", default=False)
-    parser.addini("ottla_brokers", "The number of nodes of Ottla's test brokers.", default="1")
+    number: Any = "int" if pytest.version_tuple[:1] >= (9,) else "string"  # pytest 9 checks the types of TOML values
+    parser.addini("ottla_brokers", "The number of nodes of Ottla's test brokers.", type=number, default="1")
     parser.addini("ottla_kafka_version", "The Kafka release whose API versions Ottla's test brokers offer.")
 
 
@@ -127,8 +128,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     fixtures = getattr(item, "fixturenames", ())
     if any(name in fixtures for name in __all__):  # before other fixtures patch the modules that it imports
         import_module("ottla.testing.embedded")
+        for marker in item.iter_markers():
+            if marker.name in (*__all__, *_INI_OPTIONS) and not _is_registered(item.config, marker.name):
+                pytest.fail(f"unknown marker {marker.name!r}; did you mean {_MARKER}?", pytrace=False)
     if "ottla_session_broker" in fixtures and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
+
+
+def _is_registered(config: pytest.Config, marker: str) -> bool:
+    return any(re.match(rf"{marker}\b", line) for line in config.getini("markers"))
 
 
 @pytest.hookimpl(hookwrapper=True)

@@ -15,6 +15,7 @@ from ottla.records.record import Record
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
+from ottla.testing.clock_skew import ReadTime
 from ottla.testing.faults.fault import Effect, Fault
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
@@ -36,9 +37,10 @@ class BrokerService:
     `EmbeddedBroker` and `FaultInjector` document the methods, and have checked the types of their arguments.
     """
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, read_test_time: ReadTime | None = None) -> None:
+        """`read_test_time` is None for `ottla run`, which has no test to follow or to read the request log."""
         self._options = options
-        self._host = BrokerHost(options)
+        self._host = BrokerHost(options, read_test_time)
         self._owns_data = True
         self._scratch: TemporaryDirectory[str] | None = None
         self._login: Login | None = None
@@ -101,20 +103,20 @@ class BrokerService:
                     self._scratch.cleanup()
                     self._scratch = None
 
-    def snapshot(self) -> tuple[Files, float]:
+    def snapshot(self) -> tuple[Files, float, Mapping[TopicPartition, int]]:
         with self._host.lock:
             directory = self._temporary_data()
             self.stop(crash=False)
             files = read_files(directory)
             self._host.start(self._properties)
-            return files, self._host.clock.offset_seconds
+            return files, self._host.clock.offset_seconds, self._host.clock_skew.skews_ms.copy()
 
-    def restore(self, files: Files, advanced_seconds: float) -> None:
+    def restore(self, files: Files, advanced_seconds: float, skews_ms: Mapping[TopicPartition, int]) -> None:
         with self._host.lock:
             directory = self._temporary_data()
             self.stop(crash=True)
             replace_files(directory, files)
-            self._host.reset(advanced_seconds)
+            self._host.reset(advanced_seconds, skews_ms)
             self.clear_faults()
             self._host.start(self._properties)
 
@@ -143,7 +145,7 @@ class BrokerService:
 
     def produce(self, topic: str, partition: int | None, timestamp_ms: int | None, *content: Any) -> ConsumerRecord:
         record = Record(0, self.now_ms() if timestamp_ms is None else timestamp_ms, *content)
-        return self._host.run(lambda broker: topics.append(broker, topic, partition, record))
+        return self._host.run(lambda broker: topics.append(broker, topic, partition, record, self._host.clock_skew))
 
     def records(self, topic: str, partition: int | None, uncommitted: bool) -> list[ConsumerRecord]:
         return self._host.call(lambda broker: topics.read_topic(broker, topic, partition, uncommitted=uncommitted))

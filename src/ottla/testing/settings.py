@@ -32,14 +32,3 @@ DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
     "connections.max.idle.ms": -1,
 }
 """The defaults of `EmbeddedBroker` and `ottla run`."""
-
-_DAY_MS: Final = 86_400_000
-ANY_CLIENT_TIME_SETTINGS: Final[Mapping[str, object]] = {
-    "log.message.timestamp.after.max.ms": 2**63 - 1,
-    "log.retention.check.interval.ms": _DAY_MS,
-    "log.initial.task.delay.ms": _DAY_MS,
-}
-"""Further defaults of `EmbeddedBroker`, whose clients may stamp records with a frozen time.
-
-Records from the future are accepted, and those from the past are not deleted until the test calls `advance`.
-"""

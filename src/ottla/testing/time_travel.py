@@ -16,7 +16,7 @@ RECENT_MS: Final = 300_000
 """How long a client may hold a record before sending it: librdkafka's default delivery timeout."""
 
 _SYSTEM: Final = SystemClock()
-_TIMESTAMPS: Final = struct.Struct(">qq")
+TIMESTAMPS: Final = struct.Struct(">qq")
 _CRC: Final = struct.Struct(">I")
 
 
@@ -58,9 +58,9 @@ def _shift(batch: memoryview, offset_ms: int) -> None:
     """Shift a valid batch in place. Its records store their timestamps relative to the header's."""
     if len(batch) < HEADER_BYTES or batch[MAGIC_AT] != CURRENT_MAGIC:
         return
-    first_ms, max_ms = _TIMESTAMPS.unpack_from(batch, BASE_TIMESTAMP_AT)
+    first_ms, max_ms = TIMESTAMPS.unpack_from(batch, BASE_TIMESTAMP_AT)
     now_ms = _SYSTEM.wall_ms() + 1  # some clients round up
     is_recent = now_ms - RECENT_MS <= first_ms <= now_ms and max_ms <= now_ms
     if is_recent and _CRC.unpack_from(batch, CRC_AT)[0] == crc32c(batch[ATTRIBUTES_AT:]):
-        _TIMESTAMPS.pack_into(batch, BASE_TIMESTAMP_AT, first_ms + offset_ms, max_ms + offset_ms)
+        TIMESTAMPS.pack_into(batch, BASE_TIMESTAMP_AT, first_ms + offset_ms, max_ms + offset_ms)
         _CRC.pack_into(batch, CRC_AT, crc32c(batch[ATTRIBUTES_AT:]))

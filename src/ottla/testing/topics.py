@@ -23,6 +23,7 @@ from ottla.records.hashing import partition_for_key
 from ottla.records.reading import decode
 from ottla.records.record import Record
 from ottla.testing.arguments import unknown
+from ottla.testing.clock_skew import ClockSkew
 
 READ_BYTES: Final = 1024 * 1024
 
@@ -70,7 +71,7 @@ def create_topic(
     yield from wait_for(committed.ticket)
 
 
-def append(broker: Broker, topic: str, number: int | None, record: Record) -> Steps[ConsumerRecord]:
+def append(broker: Broker, topic: str, number: int | None, record: Record, skew: ClockSkew) -> Steps[ConsumerRecord]:
     """Append one record and return it as a consumer would see it."""
     check_not_internal(topic)
     if broker.find_topic(topic) is None and broker.config.auto_create_topics_enable:
@@ -78,6 +79,7 @@ def append(broker: Broker, topic: str, number: int | None, record: Record) -> St
     if number is None:
         number = 0 if record.key is None else partition_for_key(record.key, len(get_topic(broker, topic).partitions))
     (partition,) = get_partitions(broker, topic, number)
+    skew.before_write(broker, partition.topic_partition, record.timestamp)
     batch = BatchBuilder()
     batch.append(record.timestamp, record.key, record.value, record.headers)
     ticket = broker.append(partition, memoryview(bytearray(batch.build())))

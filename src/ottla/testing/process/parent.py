@@ -16,7 +16,9 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from ottla.testing.options import Options
 from ottla.testing.process.channel import CONTROL_DESCRIPTOR, DESCRIPTOR, Channel, socket_pair
+from ottla.testing.process.parent_clock import serve_clock
 
 _MAIN: Final = (
     "import gc, sys; gc.disable(); sys.path += sys.argv[1:-1]; "
@@ -50,6 +52,8 @@ class ChildProcess:
         ]
         with closing(theirs):  # its own process group spares it from Ctrl-C, so that teardown still has a broker
             self.pid = posix.posix_spawn(command[0], command, _ENVIRONMENT, file_actions=actions, setpgroup=0)
+        self._clock_channel = self._new_channel()  # the child expects it first
+        serve_clock(self._clock_channel)
 
     def call(self, method: str, /, *arguments: object) -> Any:
         """Return a method's result, or raise its exception or `ProcessEnded`."""
@@ -79,6 +83,7 @@ class ChildProcess:
     def after_fork(self) -> None:
         """Leave the existing channels to the process that created them."""
         self.is_inherited = True
+        self._clock_channel.close()
         self._close_channels()
 
     def _close_channels(self) -> None:
@@ -114,21 +119,21 @@ class RemoteBroker:
 
     _number: int | None = None
 
-    def __init__(self, *arguments: object) -> None:
+    def __init__(self, options: Options) -> None:
         self.process = _shared_process()
         try:
-            self._number = self._create(arguments)
+            self._number = self._create(options)
         except ProcessEnded:  # an earlier test killed it
             _discard(self.process)
             self.process = _shared_process()
-            self._number = self._create(arguments)
+            self._number = self._create(options)
 
-    def _create(self, arguments: tuple[object, ...]) -> int:
+    def _create(self, options: Options) -> int:
         unused = []
         with suppress(IndexError):
             while True:
                 unused.append(self.process.unused.pop())
-        return int(self.process.call("create", arguments, unused))
+        return int(self.process.call("create", options, unused))
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
         if method.startswith("_"):
