@@ -736,3 +736,16 @@ def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(talk, tmp
     hold.resumers[0]()
     talk.bench.controller.delete_topics([TopicReference(name=TOPIC)])
     assert not [path for path in open_files() if str(tmp_path) in path and f"/{TOPIC}-0" in path]
+
+
+def test_large_requests_that_arrive_one_per_read_end_the_time_slice(begin):
+    busy, request = begin(), produce_to(1, acks=1, records=batch(bytes(600_000)))
+    sent = 0
+    while busy.one.channel.is_reading and sent < 10:
+        busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, request))
+        sent += 1
+
+    assert not busy.one.channel.is_reading
+    busy.turn()
+    assert busy.one.channel.is_reading
+    assert base_offsets(busy.one.answers()) == list(range(sent))

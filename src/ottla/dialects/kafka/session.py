@@ -45,6 +45,8 @@ GENERAL_COST: Final = 8
 """The approximate cost of a request on the general path, in fast-path requests."""
 CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
 """Work done before the time slice is checked. A client that sends one request at a time never reaches it."""
+CHECK_SLICE_AFTER_BYTES: Final = 512 * 1024
+"""The same in received bytes. They add up across reads, of which one event-loop iteration can make many."""
 MAX_INLINE_ELEMENTS: Final = 256
 """A request with more array elements in total is processed in steps."""
 MAX_INLINE_FETCH_ELEMENTS: Final = 4096
@@ -97,6 +99,7 @@ class KafkaSession:
         "_routes",
         "_slots",
         "_time_slices",
+        "_unchecked_bytes",
         "_work",
     )
 
@@ -113,6 +116,7 @@ class KafkaSession:
         self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
         self._parked: memoryview | None = None  # a frame that waits for all earlier responses
         self._time_slices = context.broker.time_slices
+        self._unchecked_bytes = 0
         self._is_yielding = False  # until the next event-loop iteration
         self._work: DeferredResponse | None = None  # of the request that is processed in steps
         self._is_waiting = False  # those steps have only waited so far
@@ -132,6 +136,7 @@ class KafkaSession:
 
     def received(self, received_bytes: int) -> None:
         self._reader.buffer_updated(received_bytes)
+        self._unchecked_bytes += received_bytes
         self._advance()
 
     def buffered_bytes(self) -> int:
@@ -209,7 +214,8 @@ class KafkaSession:
             if cost >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
                 self._flush()
             unchecked += cost
-            if unchecked >= CHECK_SLICE_AFTER:
+            if unchecked >= CHECK_SLICE_AFTER or self._unchecked_bytes >= CHECK_SLICE_AFTER_BYTES:
+                self._unchecked_bytes = 0
                 unchecked = CHECK_SLICE_AFTER - GENERAL_COST
                 if self._time_slices.is_over():
                     self._is_yielding = True
