@@ -62,6 +62,7 @@ COMPILED: Final = (
     "storage/manager.py",
     "storage/partitions/registry.py",
     "broker/broker.py",
+    "broker/expected_retries.py",
     "broker/fetch/*.py",
     "broker/partition.py",
     "broker/runtime/async_fsync.py",

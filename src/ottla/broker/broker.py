@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 from ottla.broker.coordinators import Coordinators
+from ottla.broker.expected_retries import ExpectedRetries
 from ottla.broker.fetch.fetch_sessions import MAX_SESSION_ID, FetchSessions
 from ottla.broker.fetch.reader import FetchReader
 from ottla.broker.leadership import Leadership, SoleLeadership
@@ -38,6 +38,7 @@ from ottla.engine import (
 )
 from ottla.errors import (
     KafkaError,
+    KafkaStorageError,
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
@@ -103,6 +104,7 @@ class Broker:
             self.authorizer = Authorizer(metadata.view.access_rules, self.config)
         self._log = log
         self._directories = directories
+        self._expected_retries = ExpectedRetries()
         self._administration: Administration | None = None
         self._telemetry: Telemetry | None = None
         self._participant: Participant | None = None
@@ -145,7 +147,7 @@ class Broker:
         if self._participant is None:
             from ottla.broker.transactions.participant import Participant
 
-            self._participant = Participant(self, self.peers)
+            self._participant = Participant(self, self.peers, self._expected_retries)
         return self._participant
 
     @property
@@ -261,7 +263,9 @@ class Broker:
                 self.fetches.notify([partition])
 
     def _note_moved(self, partition: TopicPartition, directory_id: bytes) -> None:
-        assign = partial(self.metadata.assign_directory, partition, directory_id)
+        def assign() -> None:
+            self.metadata.assign_directory(partition, directory_id)
+
         self._retries.run(f"record the new directory of {partition}", assign)
 
     def check_writable(self) -> None:
@@ -283,18 +287,28 @@ class Broker:
 
         `records` is stamped in place and not retained.
         """
-        if not partition.is_epoch_written:
-            self.topics.prepare_first_append(partition)
-        return partition.append(
-            records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
-        )
+        owes_retry = self._expected_retries.includes(partition, records)
+        try:
+            if not partition.is_epoch_written:
+                self.topics.prepare_first_append(partition)
+            if owes_retry:
+                self._expected_retries.check(partition, records)
+            ticket = partition.append(
+                records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
+            )
+        except KafkaStorageError:
+            self._expected_retries.expect_batch(partition, records)
+            raise
+        if owes_retry:
+            self._expected_retries.resolve(partition, records)
+        return ticket
 
     def append_together(
         self, partition: Partition, batches: Sequence[memoryview], *, inflate_limit: int | None = None
     ) -> Sequence[Ticket]:
         """Append a prefix of the batches with one write; see `Partition.append_together`."""
-        if not partition.is_epoch_written:
-            return ()
+        if not partition.is_epoch_written or self._expected_retries.includes(partition, batches[0]):
+            return ()  # a prefix has only one producer
         return partition.append_together(batches, self.clock.wall_ms(), inflate_limit=inflate_limit)
 
     def append_marker(self, partition: Partition, marker: TxnMarker, done: Callable[[KafkaError | None], None]) -> None:

@@ -4,11 +4,12 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 from copy import copy
+from itertools import pairwise
 
 from ottla import errors
 from tests.simulation.clients.client import GROUP, TRANSACTION, Client, check_exists, topics_field
 from tests.simulation.loop import DAY
-from tests.simulation.model import Transaction
+from tests.simulation.model import Transaction, require
 from tests.simulation.network import check
 
 
@@ -19,6 +20,7 @@ class Producer(Client):
 
     def reset(self):
         self.identity = None
+        self.sent_serial = 0
         self.sequences = Counter()
         self.age_ms = self.random.choice((0, 0, 0, 2 * DAY, 30 * DAY)) * 1000
 
@@ -47,8 +49,12 @@ class Producer(Client):
             await self.retry(self._send, partition, batches[-1:])
 
     async def _send(self, partition, batches):
+        serial = batches[-1][1][0].serial
+        is_first_attempt, self.sent_serial = serial > self.sent_serial, max(serial, self.sent_serial)
         sends = [self.produce(partition, writes, sequence=sequence) for sequence, writes in batches]
         results = await asyncio.gather(*sends, return_exceptions=True)
+        for earlier, later in pairwise(results if is_first_attempt else ()):
+            require(later or not isinstance(earlier, errors.KafkaStorageError), "overtaken batch", partition, batches)
         batches[:] = [one for one, error in zip(batches, results, strict=True) if error]
         for error in sorted(filter(None, results), key=lambda error: isinstance(error, errors.KafkaError)):
             raise error

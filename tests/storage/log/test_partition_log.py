@@ -11,7 +11,7 @@ import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
-from ottla.errors import KafkaStorageError, OffsetOutOfRange, OutOfOrderSequenceNumber, RecordListTooLarge
+from ottla.errors import KafkaStorageError, OffsetOutOfRange, RecordListTooLarge
 from ottla.model import AppendOrigin
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
@@ -186,25 +186,6 @@ def test_a_partial_write_that_cannot_be_truncated_is_removed_by_the_next_append(
 
     assert log.append(make_batch(), leader_epoch=0).base_offset == 1
     assert sum(path.stat().st_size for path in tmp_path.glob("*.log")) == 2 * len(make_batch())
-
-
-@pytest.mark.parametrize("failing", ["append", "open"], ids=["write", "roll"])
-def test_no_batch_of_a_producer_comes_before_its_first_that_the_disk_did_not_take(tmp_path: Path, failing: str) -> None:
-    files = FaultyFileSystem(LocalFileSystem(), Faults(Random(1)))
-    config = LogConfig(internal_segment_bytes=len(make_batch(40)))
-    log = open_log(tmp_path, config, host=make_host(filesystem=files)[0])
-    log.append(make_batch(), leader_epoch=0)
-    first = make_batch(40, producer_id=7, producer_epoch=0, base_sequence=0)
-    second = make_batch(producer_id=7, producer_epoch=0, base_sequence=40)
-    files.faults.fails = lambda call, path: call == failing and path.endswith(".log")
-    with pytest.raises(KafkaStorageError):
-        log.append(first, leader_epoch=0)
-    files.faults.fails = None
-
-    with pytest.raises(OutOfOrderSequenceNumber):
-        log.append(second, leader_epoch=0)
-
-    assert [log.append(batch, leader_epoch=0).base_offset for batch in (first, second)] == [1, 41]
 
 
 def test_a_log_that_refuses_appends_keeps_nothing_of_them(tmp_path: Path) -> None:

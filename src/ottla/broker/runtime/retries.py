@@ -26,7 +26,7 @@ class Retries:
         self._failing: set[str] = set()
         self._waiting: dict[str, Timer] = {}
 
-    def run(self, task: str, attempt: Callable[[], object]) -> None:
+    def run(self, task: str, attempt: Callable[[], None]) -> None:
         """Call `attempt` now, and again until it raises no `KafkaError`. It must decide on the state it then finds."""
         self.cancel(task)
         try:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol
 
+from ottla.broker.expected_retries import ExpectedRetries
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, AddPartitions, PartitionErrors, Peers
 from ottla.broker.runtime.time_slices import Steps
@@ -25,15 +26,12 @@ from ottla.errors import (
     InvalidRequest,
     KafkaError,
     NotLeaderOrFollower,
-    OutOfOrderSequenceNumber,
     ProducerFenced,
     UnsupportedForMessageFormat,
 )
 from ottla.model import NO_OFFSET, ProducerIdentity, TopicPartition, TxnMarker
 
 PARTITIONS_PER_STEP: Final = 32
-MAX_EXPECTED_RETRIES: Final = 100_000
-"""Bounds the memory used for producers that never retry."""
 
 
 class Leader(Protocol):
@@ -89,11 +87,11 @@ class Verification:
 class Participant:
     """Serves the partitions that this broker leads. A write calls `verify`, then `check`, inside `guarding`."""
 
-    def __init__(self, leader: Leader, peers: Peers) -> None:
+    def __init__(self, leader: Leader, peers: Peers, expected_retries: ExpectedRetries) -> None:
         self._leader = leader
         self._peers = peers
         self._verifications: dict[int, list[Verification]] = {}  # by producer id
-        self._expected_retries: dict[tuple[TopicPartition, ProducerIdentity], int] = {}  # base sequences
+        self._expected_retries = expected_retries
 
     @contextmanager
     def guarding(self, verification: Verification) -> Iterator[None]:
@@ -158,26 +156,16 @@ class Participant:
             TransactionAbortable: The partition is not part of the transaction.
             InvalidProducerEpoch: The producer was fenced.
             InvalidProducerIdMapping: The producer id does not belong to the transactional id.
-            OutOfOrderSequenceNumber: An earlier batch must be retried first.
             RetriableError: The coordinator is unavailable or busy, or this broker lost the partition.
         """
-        # A log accepts any sequence from a producer that it does not know. So if a batch fails here and will be
-        # retried, the batches that were sent after it must fail too.
-        sequence, retry = verification.sequences[key], (key, verification.producer)
-        expected = self._expected_retries.get(retry, sequence)
         try:
-            partition = self._guarded_partition(verification, key)
+            self._check_guard(verification, key)
         except KafkaError as error:
-            if error.retriable and sequence >= 0:
-                self._expected_retries[retry] = min(expected, sequence)
-                if len(self._expected_retries) > MAX_EXPECTED_RETRIES:
-                    del self._expected_retries[next(iter(self._expected_retries))]
+            if error.retriable:
+                self._expected_retries.expect(key, verification.producer, verification.sequences[key])
             raise
-        if sequence > expected and partition.find_producer(verification.producer.producer_id) is None:
-            raise OutOfOrderSequenceNumber(f"the first batch has sequence {sequence} (expected {expected})")
-        self._expected_retries.pop(retry, None)
 
-    def _guarded_partition(self, verification: Verification, key: TopicPartition) -> Partition:
+    def _check_guard(self, verification: Verification, key: TopicPartition) -> None:
         if key in verification.errors:
             raise verification.errors[key].with_traceback(None)
         guard = verification.guards.get(key)
@@ -186,7 +174,6 @@ class Participant:
         partition = self._leader.partition(*key)
         if partition is not guard.partition or partition.leader_epoch != guard.leader_epoch:
             raise NotLeaderOrFollower
-        return partition
 
     def write_markers(self, marker: TxnMarker, partitions: Collection[TopicPartition]) -> Steps[PartitionErrors]:
         """Append a marker to each partition, and return the failures once all others are durable."""

@@ -216,7 +216,6 @@ class PartitionLog:
                 active = self._roll_for(size_bytes, origin)
             except KafkaStorageError as failure:
                 self._report_failed_append(failure, size_bytes)
-                self._note_failed_write(produced)
                 raise
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
             self._enter_epoch(leader_epoch, base_offset)
@@ -225,7 +224,6 @@ class PartitionLog:
             active.append(batch, last_offset, max_timestamp_ms)
         except OSError as error:
             _stamp(batch, 0, 0, length, leader_epoch)  # restore the base offset: the batch may be revalidated
-            self._note_failed_write(produced)
             raise self._undo_append(error, size_bytes) from error
         self.log_end_offset = last_offset + 1
         if active.size_bytes == size_bytes:
@@ -261,8 +259,6 @@ class PartitionLog:
         except OSError as error:
             for part in written:
                 _stamp(part, 0, 0, len(part) - _LENGTH_END, leader_epoch)
-            if metadata[0].producer_id >= 0:
-                self.producers.note_failed_write(metadata[0])
             raise self._undo_append(error, len(written[0])) from error
         tickets: list[Ticket] = []
         for at in range(len(metadata)):
@@ -335,11 +331,6 @@ class PartitionLog:
             context.schedule_flush(self)
         if not context.syncs_appends:
             self._advance_high_watermark(self.log_end_offset)
-
-    def _note_failed_write(self, produced: ProducerAppend | None) -> None:
-        """Keep a producer's later batches from overtaking one that could not be written."""
-        if produced is not None:
-            produced.note_failed_write(self.producers)
 
     def _duplicate_ticket(self, duplicate: ProducedBatch) -> Ticket:
         """Return the original batch's offsets. The original may still be waiting for its flush."""

@@ -32,11 +32,6 @@ class ProducerAppend:
             )
         return None
 
-    def note_failed_write(self, producers: ProducerStates) -> None:
-        """Record that the write failed."""
-        if not self._is_control:
-            producers.note_failed_write(self._metadata)
-
     def apply(self, producers: ProducerStates, segment: Segment) -> None:
         apply_batch(producers, segment, self._metadata, self._marker, is_control=self._is_control)
         if self._is_control:

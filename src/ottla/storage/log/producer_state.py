@@ -6,8 +6,7 @@ are Kafka's:
 * A batch with the same first and last sequence as one of the producer's last five is a duplicate, whatever it contains,
   and gets the original's offsets.
 * Otherwise sequences are consecutive and wrap to 0 after 2^31 - 1. An unknown producer may start anywhere, a new epoch
-  starts at 0, and an older epoch is fenced. Unlike Kafka, a log stays writable after a failed write, so a producer
-  whose first write failed counts as known.
+  starts at 0, and an older epoch is fenced.
 * Only client batches have sequences; coordinator batches do not.
 * A transaction opens with its first batch and ends with a marker. The last stable offset is the first offset of the
   oldest transaction that is open or whose marker is not yet below the high watermark.
@@ -315,14 +314,6 @@ class ProducerStates:
         if batch.is_transactional and state.current_txn_first_offset is None:
             state.current_txn_first_offset = batch.base_offset
             self._open_txns[batch.producer_id] = batch.base_offset
-
-    def note_failed_write(self, batch: BatchMetadata) -> None:
-        """Register a producer whose first batch could not be written.
-
-        An unknown producer may start at any sequence, so its second batch could otherwise overtake the first.
-        """
-        if batch.base_sequence == 0 and batch.producer_id not in self._producers:
-            self._note_activity(batch)
 
     def end_txn(self, batch: BatchMetadata, marker: EndTransactionMarker) -> CompletedTxn | None:
         """Apply an appended marker. Returns the transaction that it ended, if one was open."""
