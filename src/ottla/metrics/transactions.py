@@ -23,7 +23,7 @@ LATE_SECONDS: Final = 300
 class TransactionMetrics:
     """A transaction hangs if it is open in a partition, but unknown to the coordinators or past every timeout.
 
-    A cluster broker sees only some of the coordinators, so it uses the second criterion alone.
+    A broker that has loaded only some of the coordinator shards uses the second criterion alone.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -34,15 +34,17 @@ class TransactionMetrics:
     def collect(self, scrape: Scrape, unstable: list[Partition]) -> None:
         """`unstable` had open transactions a moment ago. Never pauses, so that partitions and coordinators agree."""
         broker = self._broker
-        shards = () if broker.find_topic(TRANSACTION_TOPIC) is None else broker.transactions.shards.loaded()
+        is_unused = broker.find_topic(TRANSACTION_TOPIC) is None
+        shards = () if is_unused else broker.transactions.shards.loaded()
         transactions = [transaction for shard in shards for transaction in shard.open_transactions()]
         now_ms = broker.clock.wall_ms()
         oldest_ms = min((one.started_ms for one in transactions if 0 <= one.started_ms < now_ms), default=now_ms)
         scrape.add(OPEN, len(transactions))
         scrape.add(AGE, (now_ms - oldest_ms) / 1000)
-        scrape.add(HANGING, self._count_hanging(unstable, transactions))
+        sees_all = is_unused or len(shards) == broker.transactions.shards.partition_count
+        scrape.add(HANGING, self._count_hanging(unstable, transactions, sees_all=sees_all))
 
-    def _count_hanging(self, unstable: list[Partition], transactions: list[Transaction]) -> int:
+    def _count_hanging(self, unstable: list[Partition], transactions: list[Transaction], *, sees_all: bool) -> int:
         tracked: dict[TopicPartition, list[Transaction]] = {}
         for transaction in transactions:
             for name in transaction.partitions:
@@ -56,7 +58,7 @@ class TransactionMetrics:
                 if offsets.last_stable_offset < offsets.high_watermark:
                     key = (partition, offsets.last_stable_offset)
                     self._blocked_since[key] = previous.get(key, now)
-                    is_tracked = self._broker.image.is_clustered or any(
+                    is_tracked = not sees_all or any(
                         _may_block(one, *key) for one in tracked.get(partition.topic_partition, ())
                     )
                     count += self._blocked_since[key] < late_before or not is_tracked

@@ -6,8 +6,8 @@ large request is committed in several batches, one per step.
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Final
+from collections.abc import Sequence
+from typing import Final, TypeVar
 
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.group import MemberClaim
@@ -15,7 +15,7 @@ from ottla.broker.groups.offsets import NO_EXPIRY, OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.topics import Topic
 from ottla.dialects.kafka.handlers.group_rows import code_of
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.errors import (
     KafkaError,
     TopicAuthorizationFailed,
@@ -30,7 +30,7 @@ from ottla.protocol.messages.offset_commit import (
     OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 )
-from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPartition
+from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequestPartition, TxnOffsetCommitResponsePartition
 
 MEMBER_EPOCHS_FROM_VERSION: Final = 9
 TOPIC_IDS_FROM_VERSION: Final = 10
@@ -38,17 +38,16 @@ NO_RETENTION: Final = -1
 OFFSETS_PER_STEP: Final = 2000
 """The most offsets in one record batch. Each offset has its own result in any case."""
 
-
-_Valid = list[tuple[OffsetToCommit, OffsetCommitResponsePartition]]
+ResultT = TypeVar("ResultT", OffsetCommitResponsePartition, TxnOffsetCommitResponsePartition)
 
 
 def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[OffsetCommitResponse]:
     response = OffsetCommitResponse()
-    valid: _Valid = []
+    valid: list[tuple[OffsetToCommit, OffsetCommitResponsePartition]] = []
     for requested in request.topics:
         name, topic_id = requested.name, requested.topic_id
         topic = find_topic(context, topic_id if context.api_version >= TOPIC_IDS_FROM_VERSION else name)
-        results = yield from map_in_steps(requested.partitions, partial(_validate, topic, valid))
+        results = yield from validate_partitions(topic, requested.partitions, OffsetCommitResponsePartition, valid)
         response.topics.append(OffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=results))
         if len(response.topics) % ITEMS_PER_STEP == 0:
             yield
@@ -76,18 +75,6 @@ def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[Offse
     return response
 
 
-def _validate(
-    topic: Topic | KafkaError, valid: _Valid, requested: OffsetCommitRequestPartition
-) -> OffsetCommitResponsePartition:
-    result = OffsetCommitResponsePartition(partition_index=requested.partition_index)
-    offset = offset_to_commit(topic, requested)
-    if isinstance(offset, KafkaError):
-        result.error_code = offset.code
-    else:
-        valid.append((offset, result))
-    return result
-
-
 def find_topic(context: RequestContext, name_or_id: str | bytes) -> Topic | KafkaError:
     """Return the topic whose offsets are committed, or the error for all of its partitions."""
     name = name_or_id if isinstance(name_or_id, str) else context.broker.topic_name(name_or_id)
@@ -98,7 +85,28 @@ def find_topic(context: RequestContext, name_or_id: str | bytes) -> Topic | Kafk
     return context.broker.find_topic(name) or UnknownTopicOrPartition()
 
 
-def offset_to_commit(
+def validate_partitions(
+    topic: Topic | KafkaError,
+    partitions: Sequence[OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition],
+    result_type: type[ResultT],
+    valid: list[tuple[OffsetToCommit, ResultT]],
+) -> Steps[list[ResultT]]:
+    """Return a topic's partition responses, and add those without an error to `valid`."""
+    results: list[ResultT] = []
+    for requested in partitions:
+        result = result_type(partition_index=requested.partition_index)
+        offset = _offset_to_commit(topic, requested)
+        if isinstance(offset, KafkaError):
+            result.error_code = offset.code
+        else:
+            valid.append((offset, result))
+        results.append(result)
+        if len(results) % ITEMS_PER_STEP == 0:
+            yield
+    return results
+
+
+def _offset_to_commit(
     topic: Topic | KafkaError, requested: OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
 ) -> OffsetToCommit | KafkaError:
     """Return a requested offset, or the error for its partition."""

@@ -6,23 +6,20 @@ The group's `__consumer_offsets` partition is verified like a produced one; from
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offset_commits import Outcomes
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.topics import Topic
 from ottla.broker.transactions.participant import Verification
-from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, offset_to_commit
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
+from ottla.dialects.kafka.handlers.offset_commit import OFFSETS_PER_STEP, find_topic, validate_partitions
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
 from ottla.dialects.kafka.transaction_errors import compatible_code
 from ottla.errors import InvalidMetadataError, KafkaError, NotCoordinator
 from ottla.model import NO_SEQUENCE, ProducerIdentity
 from ottla.protocol.messages.txn_offset_commit import (
     TxnOffsetCommitRequest,
-    TxnOffsetCommitRequestPartition,
     TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition,
     TxnOffsetCommitResponseTopic,
@@ -31,16 +28,14 @@ from ottla.protocol.messages.txn_offset_commit import (
 ADDS_PARTITION_FROM_VERSION: Final = 5
 TOPIC_IDS_FROM_VERSION: Final = 6
 
-_Valid = list[tuple[OffsetToCommit, TxnOffsetCommitResponsePartition]]
-
 
 def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> Steps[TxnOffsetCommitResponse]:
     response = TxnOffsetCommitResponse()
-    valid: _Valid = []
+    valid: list[tuple[OffsetToCommit, TxnOffsetCommitResponsePartition]] = []
     for requested in request.topics:
         name, topic_id = requested.name, requested.topic_id
         topic = find_topic(context, topic_id if context.api_version >= TOPIC_IDS_FROM_VERSION else name)
-        results = yield from map_in_steps(requested.partitions, partial(_validate, topic, valid))
+        results = yield from validate_partitions(topic, requested.partitions, TxnOffsetCommitResponsePartition, valid)
         response.topics.append(TxnOffsetCommitResponseTopic(name=name, topic_id=topic_id, partitions=results))
         if len(response.topics) % ITEMS_PER_STEP == 0:
             yield
@@ -55,18 +50,6 @@ def handle(request: TxnOffsetCommitRequest, context: RequestContext) -> Steps[Tx
             result.error_code = compatible_code(outcome, context)
         yield
     return response
-
-
-def _validate(
-    topic: Topic | KafkaError, valid: _Valid, requested: TxnOffsetCommitRequestPartition
-) -> TxnOffsetCommitResponsePartition:
-    result = TxnOffsetCommitResponsePartition(partition_index=requested.partition_index)
-    offset = offset_to_commit(topic, requested)
-    if isinstance(offset, KafkaError):
-        result.error_code = offset.code
-    else:
-        valid.append((offset, result))
-    return result
 
 
 def _commit(request: TxnOffsetCommitRequest, context: RequestContext, offsets: list[OffsetToCommit]) -> Steps[Outcomes]:
