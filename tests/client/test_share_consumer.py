@@ -1,7 +1,6 @@
 """`ShareConsumer` and the commands. The interop suite runs `ShareConsumerConformance` on Kafka too."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +10,7 @@ from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.errors import GroupAuthorizationFailed, TopicAuthorizationFailed
 from ottla.testing import EmbeddedBroker
 from tests.client.share_conformance import WAIT_MS, Jobs, ShareConsumerConformance, take
+from tests.support.polling import wait_until
 from tests.support.share import SETTINGS
 
 
@@ -43,10 +43,7 @@ def test_a_failing_deserializer_leaves_its_record_to_the_caller(address):
 
 def test_polling_without_a_wait_makes_progress(address):
     with Jobs(address, "nowait", "a").consumer() as consumer:
-        deadline = time.monotonic() + 30
-        while consumer.next_record(0) is None:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        wait_until(lambda: consumer.next_record(0) is not None, "a record")
 
 
 def test_a_restart_loses_locks_and_the_consumer_continues(embedded):

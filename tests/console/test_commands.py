@@ -11,7 +11,7 @@ import pytest
 
 from ottla.client.sync import Admin
 from ottla.console.app import ACTIONS, VIEWS
-from tests.support.process import OTTLA, command, refused
+from tests.support.process import OTTLA, command, refused, serving
 from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
 
 
@@ -140,8 +140,5 @@ def test_http_process_is_restarted_and_ends_with_the_broker(tmp_path, stop):
 
 def test_nothing_is_imported_without_http(tmp_path):
     arguments = [sys.executable, "-X", "importtime", *command(tmp_path / "data")[1:]]
-    with (tmp_path / "log").open("w") as log, subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=log) as broker:
-        line = broker.stdout.readline()
-        broker.kill()
-    assert line.startswith(b"ottla ready")
-    assert not re.search("ottla.console|starlette|uvicorn|jinja2|prometheus", (tmp_path / "log").read_text())
+    with serving(arguments) as broker:
+        assert not re.search("ottla.console|starlette|uvicorn|jinja2|prometheus", broker.printed)

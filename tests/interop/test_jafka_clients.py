@@ -10,7 +10,6 @@ import json
 import os
 import socket
 import struct
-import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,11 +20,11 @@ from kafka import KafkaConsumer
 
 from tests.interop.brokers import ROOT, BrokerProcess, OttlaBroker
 from tests.interop.clients.client import run
+from tests.support.polling import wait_until
 from tests.support.ports import find_free_port, is_open
 
 PROZESS: Final = Path(os.environ.get("PROZESS", ROOT / ".cache/interop/prozess"))
 JAFKA: Final = Path(os.environ.get("JAFKA", ROOT / ".cache/interop/jafka"))
-SECONDS: Final = 30.0
 CLIENTS: Final = ROOT / "tests/interop/clients"
 
 
@@ -120,10 +119,10 @@ def ask(port: int, kind: int, body: bytes) -> bytes:
 def produce(port: int, messages: bytes, end: int) -> None:
     """Append to the topic, and wait until it ends where it should."""
     ask(port, 0, struct.pack(">i", len(messages)) + messages)
-    deadline = time.monotonic() + SECONDS
-    while struct.unpack_from(">iq", ask(port, 4, struct.pack(">qi", -1, 1)).ljust(12, b"\0"))[1] != end:
-        assert time.monotonic() < deadline, f"the topic never ended at {end}"
-        time.sleep(0.02)
+    wait_until(
+        lambda: struct.unpack_from(">iq", ask(port, 4, struct.pack(">qi", -1, 1)).ljust(12, b"\0"))[1] == end,
+        f"end offset {end}",
+    )
 
 
 def stored(port: int, end: int) -> bytes:

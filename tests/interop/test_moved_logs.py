@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import random
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from tests.interop.clients import Row
 from tests.interop.clients.client import run
 from tests.interop.clients.confluent import ConfluentClient
 from tests.interop.clients.console import QUICK_JVM
+from tests.support.polling import wait_until
 
 SECONDS = 30.0
 SLOW, FAST = 10_000, 1_000_000_000
@@ -71,10 +71,7 @@ def test_a_log_moves_while_it_is_used_and_through_a_kill(start_broker: Callable[
     client.produce("moved", [Row("late", "later")])
     assert replicas(tools, "moved")[target]["isFuture"] is True
     move(tools, tmp_path, "moved", directories[target], FAST, "--additional")
-    deadline = time.monotonic() + SECONDS
-    while (directories[source] / "moved-0").exists():
-        assert time.monotonic() < deadline, "it does not arrive"
-        time.sleep(0.1)
+    wait_until(lambda: not (directories[source] / "moved-0").exists(), "the move", seconds=SECONDS)
     printed = reassign(tools, "--verify", "--reassignment-json-file", str(tmp_path / "plan.json"))
     assert "Reassignment of replica moved-0-1 completed successfully" in printed
     assert client.consume("moved", ROWS + 1) == [*sent, Row("late", "later")]

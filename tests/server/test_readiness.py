@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.config.replication import REPLICATION_FACTORS, replication_problems
-from tests.support.process import READY, SECONDS, command, refused
+from tests.support.process import SECONDS, command, refused, serving
 
 
 @contextmanager
@@ -20,21 +20,14 @@ def supervised(directory, *settings, is_abstract=False):
     with tempfile.TemporaryDirectory() as sockets, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind("\0" * is_abstract + f"{sockets}/notify")
         systemd.settimeout(SECONDS)
-        with subprocess.Popen(
-            [*command(directory, *settings), "--health-socket", f"{sockets}/health"],
-            env={**os.environ, "NOTIFY_SOCKET": "@" * is_abstract + f"{sockets}/notify"},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        ) as process:
-            broker = SimpleNamespace(health=f"{sockets}/health")
-            try:
-                broker.notification = systemd.recv(4096).decode()
-                broker.address = process.stdout.readline().removeprefix(READY).strip()
-                yield broker
-            finally:
-                process.terminate()
-                broker.log = process.communicate(timeout=SECONDS)[1]
+        arguments = [*command(directory, *settings), "--health-socket", f"{sockets}/health"]
+        environment = {**os.environ, "NOTIFY_SOCKET": "@" * is_abstract + f"{sockets}/notify"}
+        with serving(arguments, env=environment) as process:
+            notification = systemd.recv(4096).decode()
+            broker = SimpleNamespace(health=f"{sockets}/health", notification=notification, address=process.address)
+            yield broker
+            process.stop()
+            broker.log = process.printed
         assert systemd.recv(4096) == b"STOPPING=1"
 
 

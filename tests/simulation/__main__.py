@@ -11,7 +11,8 @@ import warnings
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-from tests.simulation.scenario import Scenario
+from tests.simulation.faults import KINDS
+from tests.simulation.scenario import DRILLS, Scenario
 from tests.simulation.world import World
 
 REPLAY_EVERY = 50
@@ -50,7 +51,14 @@ def main():
     parser.add_argument("--count", type=int, default=1, help="run this many consecutive seeds from each")
     parser.add_argument("--workers", type=int, default=1, help="the number of processes")
     parser.add_argument("--trace", action="store_true", help="print requests, responses, faults and the broker's log")
-    parser.add_argument("--without", nargs="+", default=(), metavar="NAME", help="leave out these faults and drills")
+    parser.add_argument(
+        "--without",
+        nargs="+",
+        default=(),
+        choices=[*KINDS, *(drill.__name__ for drill in DRILLS)],
+        metavar="NAME",
+        help="leave out faults and drills: %(choices)s",
+    )
     options = parser.parse_args()
     firsts = options.seeds or [random.randrange(10**9)]
     seeds = [first + number for first in firsts for number in range(options.count)]
@@ -67,7 +75,7 @@ def main():
                 print(f"{count} seeds run, {failures} failed", file=sys.stderr)
     print(f"{len(seeds) - failures} of {len(seeds)} seeds from {seeds[0]} passed in {cpu_seconds:.1f} CPU seconds")
     if failures and not options.trace:
-        print(f"replay one with: {parser.prog} SEED --trace")
+        print(f"replay one with: {parser.prog} SEED --trace", *options.without and ["--without", *options.without])
     return bool(failures)
 
 

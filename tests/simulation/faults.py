@@ -4,6 +4,10 @@ import asyncio
 
 from tests.simulation.loop import DAY, HOUR
 
+DISK_FAULTS = ("full_disk", "no_descriptors", "io_errors", "slow_disk")
+WITHOUT_RESTART = (*DISK_FAULTS, "lost_responses", "disconnect", "client_death", "clock_step")
+KINDS = (*WITHOUT_RESTART, "failed_fsync", "kill", "shutdown", "power_cut")
+
 
 class Faults:
     def __init__(self, world, excluded=()):
@@ -13,8 +17,7 @@ class Faults:
         self._random = world.random
         self._device = world.device
         self._machine = world.machine
-        kinds = [self.full_disk, self.no_descriptors, self.io_errors, self.slow_disk]
-        kinds += [self.lost_responses, self.disconnect, self.client_death, self.clock_step]
+        kinds = [getattr(self, name) for name in WITHOUT_RESTART]
         self._restarts = [self.kill, self.shutdown]
         if world.chance(0.4):  # a restart repairs most of what the other faults break
             if world.settings.get("ottla.flush.policy") != "os":

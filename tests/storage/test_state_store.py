@@ -11,12 +11,12 @@ from ottla.engine import Shard, StateRecord, StateStore
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
-from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.state_store import LOAD_BYTES, LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.storage.harness import TOPIC_ID, start_manager
+from tests.support.batches import writable_batch
 
 SHARD = Shard("__consumer_offsets", 3)
 PARTITION = TopicPartition(*SHARD)
@@ -56,9 +56,8 @@ def test_of_control_records_only_the_end_of_a_transaction_is_told(tmp_path: Path
 def test_records_of_a_transaction_come_with_their_producer(tmp_path: Path) -> None:
     logs = start_manager(tmp_path)
     logs.create(PARTITION, TOPIC_ID, LogConfig())
-    builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=0, is_transactional=True)
-    builder.append(5, b"k", b"v")
-    logs.begin_append(PARTITION, bytearray(builder.build()), leader_epoch=0)
+    records = writable_batch(b"v", key=b"k", producer=(7, 0, 0), is_transactional=True)
+    logs.begin_append(PARTITION, records, leader_epoch=0)
 
     (batch,) = LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD)
 

@@ -12,6 +12,7 @@ import pytest
 
 from ottla.commitlog import check_log
 from ottla.testing.cluster import broker_in_thread
+from tests.support.polling import wait_until
 from tests.support.process import started
 
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
@@ -77,8 +78,7 @@ def test_produce_delivers_what_it_has_read_from_a_non_blocking_pipe(ottla, spawn
     process = spawn("produce lingering --linger-ms 100000", stdin=reading)
     for data in (b"one\n", b"two\nincomplete"):
         os.write(writing, data)
-        while process.poll() is None and select.select([reading], [], [], 0)[0]:
-            time.sleep(0.01)
+        wait_until(lambda: process.poll() is not None or not select.select([reading], [], [], 0)[0], "an empty pipe")
     assert signal_until_exit(process, signal.SIGTERM) == 143
     os.close(reading)
     os.close(writing)

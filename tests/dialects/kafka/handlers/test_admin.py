@@ -88,6 +88,7 @@ from ottla.testing.cluster import running_broker
 from tests.broker.harness import batch
 from tests.dialects.kafka.handlers.harness import LISTENER, Bench
 from tests.storage.harness import make_batch
+from tests.support.polling import until
 from tests.support.turns import start
 
 UNKNOWN_TOPIC, INVALID_TOPIC, SECURITY_DISABLED, STORAGE_ERROR, NO_SUCH_DIRECTORY = 3, 17, 54, 56, 57
@@ -385,8 +386,7 @@ def test_a_log_on_its_way_is_a_future_replica_and_the_metadata_knows_where_it_ar
             assert ask(broker, one, "t") == 0
             assert replicas(broker) == {"one": [(0, 5, True)], "two": [(size_bytes, 0, False)]}
             limit(broker, 10**9)
-            while (two / "t-0").exists() or not (one / "t-0").exists():
-                await asyncio.sleep(0.01)
+            await until(lambda: (one / "t-0").exists() and not (two / "t-0").exists(), "the move")
             assert replicas(broker) == {"one": [(size_bytes, 0, False)], "two": []}
             where = broker.image.topic("t")
             assert where is not None
