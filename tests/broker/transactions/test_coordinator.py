@@ -184,7 +184,7 @@ async def test_a_jafka_topic_rejects_transactional_batches(broker):
 async def test_a_failed_flush_of_the_prepare_record_writes_no_marker(broker):
     producer = await broker.producer(KIP_890)
     await producer.write(b"value")
-    broker.files.sync_fails = lambda path: TRANSACTION_TOPIC in path
+    broker.files.sync_fails = lambda path: TRANSACTION_TOPIC in path or "ottla-journal" in path
     with pytest.raises(errors.NotCoordinator):
         await producer.end(True)
     await asyncio.sleep(1)
@@ -194,7 +194,7 @@ async def test_a_failed_flush_of_the_prepare_record_writes_no_marker(broker):
     assert await committed(broker.room) == [b"value"]
 
 
-@simulated()
+@simulated({"ottla.journal.bytes": "0"})  # the journal would make the marker durable
 async def test_a_commit_to_a_failed_partition_completes_after_a_restart(broker):
     producer = await broker.producer(KIP_98)
     await producer.write(b"value")
