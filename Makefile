@@ -33,6 +33,9 @@ CONNECT := .cache/interop/connect/.complete
 OLDEST_JAVA := .cache/interop/oldest-java/.complete
 NODE_RDKAFKA := .cache/interop/node-rdkafka/node_modules/.package-lock.json
 KAFKA_PYTHON := .cache/interop/kafka-python/kafka_python-3.0.12/PKG-INFO
+FRANZ_TESTS := .cache/interop/franz-tests
+LIBRDKAFKA := .cache/interop/librdkafka
+FLINK := .cache/interop/flink
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
@@ -127,7 +130,7 @@ $(KAFKA)/complete: tools/kafka-home
 $(JAVA): $(KAFKA)/complete $(wildcard tests/interop/clients/java/*)
 	@javac -cp "$(KAFKA)/libs/*" -d $(@D) tests/interop/clients/java/*.java
 
-$(CONNECT) $(OLDEST_JAVA): .cache/interop/%/.complete: tests/interop/clients/%/pom.xml
+$(CONNECT) $(OLDEST_JAVA) $(FLINK)/.complete: .cache/interop/%/.complete: tests/interop/clients/%/pom.xml
 	@mvn -q -B -f $< dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory=$(CURDIR)/$(@D)/lib
 	@touch $@
 
@@ -144,6 +147,21 @@ $(KAFKA_PYTHON): tests/interop/suites/kafka-python.lock $(DEPENDENCIES)
 		--require-hashes -r $< -d .cache/interop/kafka-python
 	@tar -xzf .cache/interop/kafka-python/kafka_python-3.0.12.tar.gz -C .cache/interop/kafka-python && touch $@
 
+$(FRANZ_TESTS): $(wildcard tests/interop/clients/go-share/go.*)
+	@mkdir -p $(@D) && cd tests/interop/clients/go-share && go test -mod=readonly -vet=off -c -o $(CURDIR)/$@ github.com/twmb/franz-go/pkg/kgo
+
+# Confluent's npm package contains librdkafka's source with its tests.
+$(LIBRDKAFKA)/configure: tests/interop/suites/librdkafka.sha256
+	@rm -rf $(@D) && mkdir -p $(@D) && cd $(@D) && npm pack --silent @confluentinc/kafka-javascript@1.10.1 && \
+		sha256sum --quiet -c $(CURDIR)/$< && tar -xzmf *.tgz --strip-components=3 package/deps/librdkafka
+
+$(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure
+	@cd $(LIBRDKAFKA) && { ./configure --disable-optimization --disable-debug-symbols --disable-curl --disable-gssapi --no-download && \
+		make -j$(WORKERS) libs && make -j$(WORKERS) -C tests build; } > build.log 2>&1 || { tail -50 build.log >&2; exit 1; }
+
+$(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(FLINK)/.complete
+	@javac -cp "$(FLINK)/lib/*" -d $(@D) $<
+
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
@@ -158,9 +176,10 @@ interop: $(INSTALLED) clients ## run third-party clients against the broker; nee
 test-cluster: $(INSTALLED) clients ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster
 
-suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites on Ottla and Apache Kafka; the results must match
+suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class
+suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka
 	@for broker in ottla kafka; do echo "ottla: suites on $$broker" && KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=$$broker \
-		$(BIN)/python -m pytest -q --timeout 600 tests/interop/suites || exit 1; done
+		$(BIN)/python -m pytest -q --timeout 1800 -m 'not soak' tests/interop/suites || exit 1; done
 
 fuzz: $(INSTALLED) ## fuzz requests, batches and files (FUZZ_SECONDS=5 per target)
 	@FUZZ_SECONDS=$(FUZZ_SECONDS) $(PYTEST) --timeout $$(($(FUZZ_SECONDS) + 120)) tests/fuzz

@@ -1,6 +1,6 @@
-"""Other clients' own test suites against a broker under test, held to what they come out with on Apache Kafka.
+"""Other projects' test suites and applications, unmodified, against the broker under test.
 
-A suite is fetched by `make` into `.cache/` and runs as its authors wrote it. What passes and fails on Kafka 4.4 stands
-in a file beside the test, an outcome and a name a line. On Ottla the same must come out. `make suites` runs both; with
-`OTTLA_RECORD_SUITES=1` what comes out is written down instead.
+`make suites` fetches them into `.cache/` and runs them on Ottla and on Apache Kafka. The results of kafka-python and
+node-rdkafka must equal those recorded on Kafka 4.4 (`OTTLA_RECORD_SUITES=1` records them). The tests marked `suites`
+are too long for CI.
 """

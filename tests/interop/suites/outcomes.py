@@ -14,6 +14,12 @@ IS_RECORDING: Final = os.environ.get("OTTLA_RECORD_SUITES") == "1"
 FOLDER: Final = Path(__file__).parent
 
 
+def read_allowed(name: str) -> list[str]:
+    """Return the tests of a suite that may run."""
+    lines = (FOLDER / f"{name}.allowed").read_text().splitlines()
+    return [test for line in lines if not line.startswith("#") for test in line.split()]
+
+
 def read_record(name: str) -> dict[str, Outcome]:
     """Read the record of a suite; lines that begin with # say where it is from."""
     record: dict[str, Outcome] = {}
