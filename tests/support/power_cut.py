@@ -21,6 +21,7 @@ def cut_power(directory, *settings):
 
         def is_journaled(size_bytes=20):
             values.append(os.urandom(size_bytes))
+            producer.produce("other", b"a log that is written alone does not use the journal")
             producer.produce(TOPIC, values[-1])
             assert producer.flush(30) == 0
             journal = directory / "ottla-journal"

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.journal.writer import LONE_COMMITS, MAX_ENTRY_BYTES, MAX_LONE_ENTRY_BYTES
+from ottla.storage.journal.writer import LONE_COMMITS, MAX_ENTRY_BYTES
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.journal.harness import JOURNAL, JOURNAL_BYTES, PARTITIONS, A, B, Storage, journaling, segment
@@ -46,13 +46,13 @@ def test_a_large_append_is_written_once():
     storage.check_durable()
 
 
-def test_a_medium_append_is_written_twice_only_if_other_logs_may_share_its_sync():
+def test_an_append_is_written_twice_only_if_other_logs_may_share_its_sync():
     storage = journaling()
     for _ in range(LONE_COMMITS):
         storage.append(A)
     storage.advance(60)
-    assert storage.append(A, value=bytes(MAX_LONE_ENTRY_BYTES)) == [segment(A)]
-    assert storage.append(B, A, value=bytes(MAX_LONE_ENTRY_BYTES)) == [JOURNAL]
+    assert storage.append(A) == [segment(A)]
+    assert storage.append(B, A) == [JOURNAL]
 
 
 def test_the_file_is_reused_without_growing():

@@ -28,10 +28,8 @@ _log = logging.getLogger(__name__)
 
 MAX_ENTRY_BYTES: Final = 64 * 1024
 """Writing more than this twice costs more than syncing the segment."""
-MAX_LONE_ENTRY_BYTES: Final = 8 * 1024
-"""The limit for a log that shares its syncs with no other, and so saves only the update of its file size."""
 LONE_COMMITS: Final = 64
-"""A log counts as alone after this many commits in a row."""
+"""After this many commits in a row, a log is flushed: it shares no sync, so a second write would only cost CPU."""
 BYTES_PER_FLUSH: Final = 256 * 1024
 """Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""
 PROBLEM: Final = "journal"
@@ -75,8 +73,8 @@ class JournaledLog(JournalLink):
     def is_eligible(self) -> bool:
         """True if one small entry would make the whole log durable."""
         log = self.log
-        max_bytes = MAX_LONE_ENTRY_BYTES if self._journal.commits_in_a_row > LONE_COMMITS else MAX_ENTRY_BYTES
-        return log.active is self.segment and log.active.size_bytes - self.position <= max_bytes and not log.is_moving
+        active = log.active
+        return active is self.segment and active.size_bytes - self.position <= MAX_ENTRY_BYTES and not log.is_moving
 
     def is_synced_to(self, offset: int) -> bool:
         return self.synced_offset >= offset or self.is_discarded
@@ -146,7 +144,7 @@ class Journal:
         self.observer: Callable[[float], None] | None = None
         self.generations: list[Generation] = []
         """The live generations: the current one, preceded by the one that is being checkpointed."""
-        self.commits_in_a_row = 0
+        self._commits_in_a_row = 0
         """How many of the latest commits came from one log."""
         self._last_key = b""
         self._directory = directory
@@ -171,9 +169,9 @@ class Journal:
 
     def commit(self, link: JournaledLog) -> None:
         """Make a log's appends durable, together with the others of this event-loop iteration."""
-        self.commits_in_a_row = self.commits_in_a_row + 1 if link.key is self._last_key else 1
+        self._commits_in_a_row = self._commits_in_a_row + 1 if link.key is self._last_key else 1
         self._last_key = link.key
-        if not link.is_eligible or self._is_suspended:
+        if self._commits_in_a_row > LONE_COMMITS or not link.is_eligible or self._is_suspended:
             self._context.schedule_flush(link.log)
         elif self._file is None:
             self._context.schedule_flush(link.log)
