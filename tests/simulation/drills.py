@@ -1,7 +1,10 @@
 """Workloads that need the broker to themselves. A run performs some between its episodes, on the aged broker."""
 
 from collections import Counter
+from contextlib import suppress
 
+from ottla.errors import KafkaStorageError, OutOfOrderSequenceNumber
+from tests.simulation.clients.producers import Producer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.loop import DAY
 from tests.simulation.model import require
@@ -63,6 +66,25 @@ async def freeing_a_full_disk(world, auditor):
     if not topic.is_deleted:
         await auditor.check_writes([partition])
         await auditor.must(auditor.delete, topic)
+
+
+async def failed_first_batch(world, auditor):
+    """The disk recovers between two batches of a new or expired producer. The second waits for the first's retry."""
+    topic = await auditor.must(auditor.create, "ordered", 1, {"retention.ms": -1})
+    (partition,), producer = topic.partitions, Producer(world, "ordered")
+    await producer.must(producer.initialize)
+    producer.sequences[partition] = world.random.choice((0, 7))
+    first, second = producer.new_batch(partition), producer.new_batch(partition)
+    world.device.capacity_bytes = 0
+    with suppress(KafkaStorageError):
+        await producer.must_finish(producer.produce(partition, first[1], sequence=first[0]))
+    world.device.heal()
+    for sequence, writes in (second, first, second):
+        with suppress(OutOfOrderSequenceNumber):
+            await producer.must(producer.produce, partition, writes, sequence=sequence)
+    require(len(partition.by_offset) == len(partition.writes), "overtaken batch", partition, first, second)
+    producer.kill()
+    await auditor.must(auditor.delete, topic)
 
 
 async def outage(world, auditor):

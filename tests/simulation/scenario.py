@@ -19,7 +19,7 @@ from tests.simulation.clients.producers import Producer, TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
-from tests.simulation.drills import freeing_a_full_disk, outage, share_backlog
+from tests.simulation.drills import failed_first_batch, freeing_a_full_disk, outage, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import require
@@ -29,6 +29,7 @@ from tests.simulation.settings import topic_settings
 DRILLS = {
     power_cuts: 0.04,
     outage: 0.1,
+    failed_first_batch: 0.04,
     share_backlog: 0.04,
     corruption: 0.04,
     freeing_a_full_disk: 0.1,
