@@ -94,7 +94,7 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     run(f"{UV} pip install --python venv --resolution lowest-direct -r source/pyproject.toml")
     run(f"{UV} pip install --python venv --no-deps {ROOT}/build/wheels/*.whl && {UV} pip check --python venv")
     run(f"{UV} pip install --python venv {' '.join(NEIGHBOURS)} && {UV} pip check --python venv")
-    assert "Usage" in run("ottla topics 2>&1 || true")
+    assert "Usage" in run("! ottla topics 2>&1")
     assert "no such option" in run("ottla topics list --wrong 2>&1 || true")
     (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
     assert "1 passed" in run("pytest -q test_it.py")

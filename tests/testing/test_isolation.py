@@ -204,7 +204,7 @@ sys.stdin.read()
 
 def test_the_child_survives_interrupts_is_replaced_and_ends_with_a_killed_parent(tmp_path):
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    environment = {**os.environ, "TMPDIR": str(tmp_path), "PYTHONWARNINGS": "ignore:This process"}  # about the fork
     with subprocess.Popen([sys.executable, "-c", OWNER], text=True, env=environment, **pipes) as owner:
         line = owner.stdout.readline()
         assert line, owner.stderr.read()

@@ -114,6 +114,9 @@ def run_command(words: Sequence[str]) -> int:
 
         return shell_complete(cli, {}, PROGRAM, COMPLETE_VARIABLE, completing)
     try:
+        if (group := _group_without_verb(words)) is not None:  # click 8.1 would report success
+            click.echo(group.get_help(), err=True)
+            return click.UsageError.exit_code
         with cli.make_context(PROGRAM, list(words)) as context:
             cli.invoke(context)
     except click.exceptions.Exit as ended:
@@ -127,8 +130,18 @@ def run_command(words: Sequence[str]) -> int:
     return 0
 
 
+def _group_without_verb(words: Sequence[str]) -> click.Context | None:
+    context = click.Context(cli, info_name=PROGRAM, **cli.context_settings)
+    for word in words:
+        command = context.command.get_command(context, word) if isinstance(context.command, click.Group) else None
+        if command is None:
+            return None
+        context = click.Context(command, context, word)
+    return context if context.command.no_args_is_help else None
+
+
 def _report_error(error: click.ClickException | OSError | ValueError) -> int:
-    from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say, say_error
+    from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say_error
 
     if isinstance(error, OSError):
         say_error(describe_os_error(error))
@@ -136,11 +149,7 @@ def _report_error(error: click.ClickException | OSError | ValueError) -> int:
     if isinstance(error, ValueError):
         say_error(describe_invalid(error))
         return click.UsageError.exit_code
-    if isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):  # click 8.1 prints the help itself
-        for line in error.format_message().splitlines():
-            say(line)
-    else:
-        say_error(_one_line(error))
+    say_error(_one_line(error))
     return error.exit_code
 
 
