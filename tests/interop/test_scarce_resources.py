@@ -19,7 +19,7 @@ from ottla.client.sync import Admin
 from tests.metrics.harness import Samples
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
-from tests.support.process import OTTLA, command, serving
+from tests.support.process import KILL, OTTLA, TERM, command, launched, serving, started
 
 PARTITIONS = range(3)
 OPEN_FILES = 128
@@ -128,10 +128,38 @@ def fill(path):
         file.writelines(iter(lambda: bytes(1 << 16), None))
 
 
-def test_a_full_disk_is_reported_and_retention_ends_it(tmp_path):
-    on_tmpfs = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o size=64m ottla "$0" && exec "$@"', str(tmp_path)]
-    if not shutil.which("unshare") or subprocess.run([*on_tmpfs, "true"], check=False).returncode:
+@pytest.fixture
+def on_tmpfs(tmp_path):
+    """The prefix of a command that sees a small tmpfs at `tmp_path`."""
+    prefix = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o size=64m ottla "$0" && exec "$@"', str(tmp_path)]
+    if not shutil.which("unshare") or subprocess.run([*prefix, "true"], check=False).returncode:
         pytest.skip("mounting a tmpfs needs user namespaces")
+    return prefix
+
+
+def test_a_broker_restarts_on_a_full_disk_and_retention_frees_it(tmp_path, on_tmpfs):
+    with launched([*on_tmpfs, "sh", "-c", "echo mounted; exec sleep 300"]) as mount:
+        mount.wait_for_output("mounted")
+        volume = Path(f"/proc/{mount.process.pid}/root{tmp_path}")
+        with started(volume / "data") as broker, Admin(broker.address) as admin:
+            admin.create_topic("ballast", partitions=40)
+            producer = Producer(CLIENT | {"bootstrap.servers": broker.address, "batch.size": 1})
+            for number in range(120):
+                producer.produce("ballast", bytes(50_000), partition=number % 40)
+            assert producer.flush(60) == 0
+        for signal in (TERM, KILL):
+            fill(volume / "filler")
+            with started(volume / "data") as broker:
+                assert "40 logs" in broker.printed
+                broker.stop(signal)
+        fill(volume / "filler")
+        with started(volume / "data", *SETTINGS) as broker, Admin(broker.address) as admin:
+            assert not any(admin.alter_configs({ConfigResource.topic("ballast"): {"retention.ms": "1"}}).values())
+            broker.wait_until(lambda: shutil.disk_usage(volume).free > 5_000_000, "retention")
+            assert ready(broker, 30).returncode == 0
+
+
+def test_a_full_disk_is_reported_and_retention_ends_it(tmp_path, on_tmpfs):
     with under_load(tmp_path / "data", on_tmpfs) as (broker, port, abort), Admin(broker.address) as admin:
         producer = Producer(CLIENT | {"bootstrap.servers": broker.address})
         for _ in range(40):

@@ -121,7 +121,7 @@ class Auditor(Admin):
         await self.world.eventually(self._check_files)
         if self.world.has_metrics:
             problems = [one for one in await self.world.machine.metrics() if one.startswith("ottla_problems")]
-            require(all("stray-log" in one for one in problems), "false alarm", problems)
+            require(all("stray-log" in one or "truncation" in one for one in problems), "false alarm", problems)
 
     async def _check_compaction(self, partition):
         if "min.cleanable.dirty.ratio" in partition.topic.settings:

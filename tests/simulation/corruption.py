@@ -18,8 +18,7 @@ async def corruption(world, auditor):
     await _write_transactions(world, auditor, partition)
     path = max(name for name in machine.disk.contents() if f"/{partition}/" in name and name.endswith(".log"))
     original = machine.disk.read(path)
-    await _crash(world, path)
-    offsets = _corrupt(world, path, original)
+    offsets = _corrupt(world, path, original, may_zero=await _crash(world, path, original))
     require(await machine.start() is None, "corruption prevents startup")
     if machine.disk.read(path) != original:
         await _check_offline(world, auditor, partition)
@@ -50,25 +49,28 @@ async def _write_transactions(world, auditor, partition):
     await auditor.check_writes([partition])
 
 
-async def _crash(world, path):
+async def _crash(world, path, data):
+    """Returns False after a power cut that could explain zeros, because no checkpoint has followed the writes."""
     machine = world.machine
     if world.chance(0.6):  # empties the journal and moves the recovery point
         await machine.stop()
         await machine.start()
     if world.settings.get("ottla.flush.policy") != "os" and world.chance(0.5):
-        await asyncio.sleep(2 * MINUTE)  # above the recovery point, corruption would look like the effect of the cut
+        waits = bytes(24) in data or not any(data[(len(data) - 1) // 512 * 512 :]) or world.chance(0.5)
+        await asyncio.sleep(2 * MINUTE * waits)
         machine.disk.sync_file(path)
         machine.cut_power()
-    else:
-        machine.kill()
+        return waits
+    machine.kill()
+    return True
 
 
-def _corrupt(world, path, data):
+def _corrupt(world, path, data, *, may_zero):
     """Flip a bit or zero a range that is followed by an intact batch. Returns the affected offsets."""
     batches = list(split_batches(data))
     number = world.random.randrange(len(batches))
     start = sum(batch.size_in_bytes for batch in batches[:number])
-    if number == len(batches) - 1 or world.chance(0.5):
+    if not may_zero or number == len(batches) - 1 or world.chance(0.5):
         hit = [batches[number]]
         start += world.random.randrange(CRC_AT, hit[0].size_in_bytes)
         replacement = bytes([data[start] ^ 1 << world.random.randrange(8)])

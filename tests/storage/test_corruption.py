@@ -1,6 +1,7 @@
 """Recovery tells a torn tail from corruption, and a repair loses only what is corrupt."""
 
 import gzip
+import struct
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -13,6 +14,7 @@ from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
 from ottla.records.jafka import GZIP, build_set
 from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
+from ottla.testing.memory import MemoryFile
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP
 from tests.support.batches import batch
@@ -106,6 +108,112 @@ def test_a_hole_that_a_power_cut_explains_is_truncated_and_saved():
     log.start()
     assert log.read_committed() == without(6, 7)
     assert [VALUES[7] in data for data in log.files(".removed").values()] == [True]
+    assert (log.append(b"new"), log.problems()) == (8, {"truncation"})
+
+
+@pytest.mark.parametrize("offset", [2, 7])
+@pytest.mark.parametrize("event", ["reboot", "upgrade"])
+def test_a_power_cut_does_not_explain_a_flipped_bit(event, offset):
+    log = filled()
+    path, position, _ = log.locate(offset)
+    log.flip(path, position + 70)
+    if event == "reboot":
+        log.cut_power()
+    else:
+        log.kill()
+        log.disk.remove("/data/.ottla-boot-id")
+    check_starts_offline(log)
+
+
+@pytest.mark.parametrize("sector", range(3))
+def test_no_unwritten_sector_is_taken_for_corruption(sector):
+    for size in range(405, 445):  # the second batch starts just before a sector boundary, and ends just after one
+        log = SimulatedPartition()
+        log.append(b"x" * size)
+        log.append(b"y" * 482)
+        path, position, size_bytes = log.locate(1)
+        start, end = max(position, sector * 512), min(position + size_bytes, (sector + 1) * 512)
+        log.overwrite(path, start, bytes(max(end - start, 0)))
+        log.cut_power()
+        log.start()
+        assert (log.read_committed()[0], log.problems()) == (b"x" * size, set())
+
+
+def test_an_overwritten_tail_is_saved():
+    log = filled()
+    path, position, size = log.locate(7)
+    log.overwrite(path, position, b"?" * size)
+    log.kill()
+    log.start()
+    assert list(log.files(".removed").values()) == [b"?" * size]
+
+
+def test_binary_values_do_not_make_the_search_for_intact_batches_quadratic(monkeypatch):
+    log = SimulatedPartition()
+    log.append(b"".join(struct.pack(">qiq", number, 500_000, 7) for number in range(1000)))
+    log.append(b"x" * 600_000)
+    log.flip(log.locate(0)[0], 30)
+    sizes, pread = [], MemoryFile.pread
+    monkeypatch.setattr(MemoryFile, "pread", lambda file, size, at: sizes.append(size) or pread(file, size, at))
+    log.kill()
+    check_starts_offline(log)
+    assert sum(sizes) < 5_000_000
+
+
+def transactions_across_segments(**options):
+    """Producer 1's abort marker is alone in the second of three segments. Producer 2's transaction spans all."""
+    log = SimulatedPartition(**options)
+    log.append_transactional(1, b"aborted", key=b"a")
+    log.append_transactional(2, b"spanning", key=b"b")
+    log.manager.log(TP).roll()
+    log.end_transaction(1, commit=False)
+    log.manager.log(TP).roll()
+    log.append_transactional(1, b"committed", key=b"c")
+    for producer_id in (1, 2):
+        log.end_transaction(producer_id, commit=True)
+    return log
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@pytest.mark.parametrize("loss", ["all files", "log file", "content"])
+def test_a_marker_that_is_lost_with_its_segment_exposes_nothing(loss, end):
+    log = transactions_across_segments()
+    getattr(log, end)()
+    for path in log.files("2.log", *(("2.index", "2.timeindex", "2.txnindex", "2.snapshot") * (loss == "all files"))):
+        log.disk.write(path, b"") if loss == "content" else log.disk.remove(path)
+    check_starts_offline(log)
+    assert "lost offset 2; the transaction of producer 1" in log.repair()
+    assert log.read_committed() == {1: b"spanning", 3: b"committed"}
+
+
+def test_a_marker_that_compaction_removed_is_not_lost():
+    log = transactions_across_segments(cleanup_policy=("compact",), delete_retention_ms=1, internal_segment_bytes=160)
+    for _ in range(8):
+        log.append(bytes(80), key=b"d")
+        log.advance(600)
+    assert log.locate(2) == log.locate(3)
+    expected = log.read_committed()
+    log.stop()
+    log.config = log.config._replace(cleanup_policy=("delete",))
+    log.start()
+    assert (log.read_committed(), log.repair()) == (expected, "")
+
+
+def test_a_batch_that_a_power_cut_took_before_a_roll_is_no_duplicate():
+    log = SimulatedPartition()
+    for sequence in range(2):
+        log.append(b"old", producer=(1, 0, sequence))
+    log.manager.log(TP).roll()
+    log.advance(0)
+    log.cut_power()
+    path, position, _ = log.locate(1)
+    log.disk.open(path).truncate(position)
+    log.start()
+    log.manager.checkpoint()
+    log.kill()
+    log.start()
+    log.append(b"retry", producer=(1, 0, 1))
+    assert log.read_committed() == {0: b"old", 2: b"retry"}
 
 
 def test_a_wrong_length_after_a_clean_shutdown_is_no_torn_tail():

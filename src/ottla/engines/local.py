@@ -37,6 +37,7 @@ from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
 from ottla.storage.logdir.quorum_state import CorruptQuorumState
+from ottla.storage.logdir.reserve import release_reserve, renew_reserve
 from ottla.storage.manager import LogManager
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 
@@ -108,6 +109,7 @@ class LocalEngine:
 
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         with _as_start_error():
+            release_reserve(self._filesystem, self._metadata_log.directory.path)
             self._log.begin()
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
@@ -117,6 +119,8 @@ class LocalEngine:
             assigned = assigned_partitions(self._metadata.view, self._config.node_id)
             self._log.loader.registry.report_missing(assigned, self._log.health)
             self._metadata.begin()
+            self._metadata_log.has_space()  # both reserves come first: recovery takes whatever space is left
+            renew_reserve(self._filesystem, self._metadata_log.directory.path)
             if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)
         self._is_recovered = True

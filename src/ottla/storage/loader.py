@@ -28,6 +28,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint, bytes_to_validate, load_log
+from ottla.storage.log.tail import Damage
 from ottla.storage.logdir.checkpoint_files import (
     PARTITION_METADATA,
 )
@@ -203,7 +204,7 @@ class LogLoader:
             location.log_start_offset,
             location.directory in self._synced,
             location.acknowledged_offset,
-            location.directory.may_have_holes,
+            Damage.HOLES if location.directory.may_have_holes else Damage.NONE,
             uses_resume_points=True,
         )
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)

@@ -19,6 +19,8 @@ __all__ = ["MemoryFile", "MemoryFileSystem", "MemoryLock"]
 
 _DESCRIPTORS = 100_000
 _SECTOR_BYTES = 512
+_MIN_HOLE_BYTES = 64
+"""Less than a real disk's sector, so that small files get holes too."""
 
 
 class _Inode:
@@ -87,11 +89,18 @@ class _Inode:
         kept = dice.choice((0, len(unsynced), dice.randrange(len(unsynced) + 1)))
         chosen = dice.random()
         if chosen < 1 / 4:  # the size was updated, but the blocks were not written
-            return durable + unsynced[:kept] + bytes(len(unsynced) - kept)
+            return durable + _with_hole(unsynced, kept, len(unsynced) - kept)
         if chosen < 1 / 2:  # blocks were written out of order
             hole = dice.randrange(len(unsynced) - kept + 1)
-            return durable + unsynced[:kept] + bytes(hole) + unsynced[kept + hole :]
+            return durable + _with_hole(unsynced, kept, hole)
         return durable + unsynced[:kept]
+
+
+def _with_hole(data: bytes, position: int, size_bytes: int) -> bytes:
+    if size_bytes:
+        size_bytes = min(max(size_bytes, _MIN_HOLE_BYTES), len(data))
+    position = min(position, len(data) - size_bytes)
+    return data[:position] + bytes(size_bytes) + data[position + size_bytes :]
 
 
 def _mix_sectors(old: bytes, new: bytes, dice: Random) -> bytes:

@@ -21,16 +21,20 @@ Writers maintain these invariants, and recovery restores them:
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError
+from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
-from ottla.storage.fs.files import FileSystem
+from ottla.storage.fs.files import FileSystem, is_out_of_space
+from ottla.storage.log.boundaries import ended_before, ends_early, snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import (
     CORRUPT_MARKER,
@@ -41,7 +45,7 @@ from ottla.storage.log.corruption import (
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.partition_log import PartitionLog
-from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot, encode_snapshot
 from ottla.storage.log.replay import replay_batch, replay_segment
 from ottla.storage.log.resume_points import FILE_NAME as RESUME_POINTS
 from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
@@ -57,7 +61,7 @@ from ottla.storage.log.segment import (
     format_offset,
 )
 from ottla.storage.log.swap import finish_swaps
-from ottla.storage.log.tail import TailPolicy
+from ottla.storage.log.tail import Damage, TailPolicy
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
@@ -77,8 +81,7 @@ class LoadPoint(NamedTuple):
     """True if the files were synced after the crash, so that recovery need not sync what it leaves unchanged."""
     acknowledged_offset: int = 0
     """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
-    may_have_holes: bool = True
-    """False if every completed write has survived, as after a kill without a reboot."""
+    damage: Damage = Damage.ANY
     uses_resume_points: bool = False
 
     @property
@@ -128,6 +131,8 @@ class _Loader:
         "_corrupt_txn_indexes",
         "_directory",
         "_epochs",
+        "_has_lost_segment",
+        "_lacks_epochs",
         "_names",
         "_open_files",
         "_partition",
@@ -150,6 +155,8 @@ class _Loader:
         self._context = context
         self._open_files = open_files
         self._truncated_bytes = 0
+        self._has_lost_segment = False
+        self._lacks_epochs = False
         self._corrupt_txn_indexes: list[Segment] = []
         self._partition = partition
         self._directory = directory
@@ -162,15 +169,10 @@ class _Loader:
         self._segments: list[Segment] = []
 
     def load(self, point: LoadPoint) -> PartitionLog:
-        self._find_segments()
+        self._find_segments(point)
         point = self._apply_markers(point)
         self._tail = TailPolicy(
-            self._context,
-            self._partition,
-            self._directory,
-            self._producers,
-            point.durable_offset,
-            may_have_holes=point.may_have_holes,
+            self._context, self._partition, self._directory, self._producers, point.durable_offset, point.damage
         )
         self._load_epochs()
         first_checked = len(self._segments)
@@ -186,6 +188,7 @@ class _Loader:
             if self._segments.index(segment) < first_checked:
                 self._rebuild_txn_index(segment)
         self._check_from(first_checked, point)
+        self._check_boundaries(first_checked)
         if self._segments and self._segments[-1].has_torn_end:
             self._note_torn_end()
         is_reset = not self._segments or self._segments[-1].next_offset < point.log_start_offset
@@ -198,7 +201,7 @@ class _Loader:
             clear_marker(self._context.filesystem, self._directory)
         log_end_offset = self._segments[-1].next_offset
         log_start_offset = max(point.log_start_offset, self._segments[0].base_offset)
-        self._epochs.truncate_from_end(log_end_offset)
+        self._write_epochs(partial(self._epochs.truncate_from_end, log_end_offset))
         self._remove_stray_snapshots(log_end_offset)
         log = PartitionLog(
             self._context,
@@ -212,6 +215,7 @@ class _Loader:
             producers=self._producers,
         )
         log.truncated_bytes = self._truncated_bytes
+        log.pending_flush.has_epoch = self._lacks_epochs
         if is_reset or not log.size_bytes:  # an earlier attempt may have created the segment
             log.pending_flush.add_created((), self._parent_directories())
         if point.uses_resume_points:
@@ -222,8 +226,10 @@ class _Loader:
         """Correct the checkpointed state for known corruption or a failed flush."""
         if CORRUPT_MARKER in self._names:
             durable_offset = max(point.durable_offset, read_marked_offset(self._context.filesystem, self._directory))
-            return LoadPoint(False, 0, point.log_start_offset, acknowledged_offset=durable_offset, may_have_holes=False)
-        return point._replace(may_have_holes=not point.is_clean and (point.may_have_holes or MARK in self._names))
+            return LoadPoint(False, 0, point.log_start_offset, acknowledged_offset=durable_offset, damage=Damage.NONE)
+        if point.is_clean:
+            return point._replace(damage=Damage.NONE)
+        return point._replace(damage=Damage.ANY) if MARK in self._names else point
 
     def _find_resume_point(self, point: LoadPoint) -> ResumePoint | None:
         if not point.uses_resume_points or RESUME_POINTS not in self._names:
@@ -246,11 +252,11 @@ class _Loader:
         for segment in self._segments:
             segment.retire()
 
-    def _find_segments(self) -> None:
+    def _find_segments(self, point: LoadPoint) -> None:
         """Finish interrupted swaps, then list the segments and load their transaction indexes."""
         self._names.update(finish_swaps(self._context.filesystem, self._directory))
         bases = file_offsets(self._names, LOG_SUFFIX)
-        self._remove_orphaned_indexes(bases)
+        self._remove_orphaned_indexes(bases, point)
         if MARK in self._names:
             paths = [
                 (base_offset, f"{self._directory}/{format_offset(base_offset)}{LOG_SUFFIX}") for base_offset in bases
@@ -267,11 +273,17 @@ class _Loader:
             if any(aborted.last_offset >= segment.next_offset for aborted in segment.txn_index):
                 self._mark_txn_index_corrupt(segment, "belongs to another segment")
 
-    def _remove_orphaned_indexes(self, bases: list[int]) -> None:
+    def _remove_orphaned_indexes(self, bases: list[int], point: LoadPoint) -> None:
         """Report and delete indexes without a segment, which an incomplete copy or interrupted deletion leaves."""
         for base_offset in sorted(set(file_offsets(self._names, OFFSET_INDEX_SUFFIX)).difference(bases)):
             segment = self._new_segment(base_offset)
-            _log.warning("%s is missing; its records are lost unless it was being deleted", segment.file.path)
+            message = f"{segment.file.path} is missing; its records are lost unless it was being deleted"
+            is_inside = bool(bases) and bases[0] < base_offset < bases[-1]
+            self._has_lost_segment |= is_inside
+            if is_inside and base_offset < point.durable_offset and not self._config.is_compacted:
+                self._context.health.report(Problem("data-loss", self._partition, message), _log)
+            else:
+                _log.warning("%s", message)
             self._remove([segment])
 
     def _rebuild_missing_indexes(self, segments: list[Segment]) -> None:
@@ -359,7 +371,10 @@ class _Loader:
                 self._replay_epochs(segment)
         except KafkaError as error:
             _log.warning("%s: leader epochs were only partly rebuilt: %s", self._partition, error)
-        self._epochs.store()
+        self._write_epochs(self._epochs.store)
+
+    def _write_epochs(self, write: Callable[[], None]) -> None:
+        self._lacks_epochs |= not _fits(write)
 
     def _replay_epochs(self, segment: Segment) -> None:
         file = segment.file.get()
@@ -393,7 +408,7 @@ class _Loader:
         """Load the latest valid snapshot at or below `end` and return its offset. Deletes corrupt ones."""
         offsets = file_offsets(self._names, SNAPSHOT_SUFFIX)
         for offset in reversed(offsets):
-            path = f"{self._directory}/{format_offset(offset)}{SNAPSHOT_SUFFIX}"
+            path = snapshot_path(self._directory, offset)
             if not self._first_offset <= offset <= end:  # an earlier one would miss the markers of deleted segments
                 continue
             try:
@@ -435,27 +450,67 @@ class _Loader:
         recovery_point = point.recovery_point
         # The active segment's indexes may stay in memory, as in normal operation. Those of other segments may not.
         is_synced = point.is_synced and len(checked) == 1 and MARK not in self._names
+        has_gap = CORRUPT_MARKER in self._names
         for index, segment in enumerate(checked):
             later = checked[index + 1 :]
             size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
             replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
             if segment.size_bytes < size_bytes:
                 self._truncate(segment, [] if segment.next_offset == following else later)
-            if not is_synced or self._truncated_bytes:
-                segment.store_indexes()
             if segment is self._segments[-1]:
+                if not is_synced or self._truncated_bytes:
+                    _fits(segment.store_indexes)
                 break
+            if segment.next_offset < following:
+                has_gap = True
+                if not self._tail.explains_loss_from(segment.next_offset):
+                    self._check_markers(self._producers, following)
+            segment.store_indexes()
+            if has_gap:
+                self._replace_snapshot(following)
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
-                self._epochs.store()
+                self._write_epochs(self._epochs.store)
+
+    def _replace_snapshot(self, offset: int) -> None:
+        """The old snapshot may cover lost batches, so that a later startup would take their retries for duplicates."""
+        filesystem, path = self._context.filesystem, snapshot_path(self._directory, offset)
+        if not _fits(partial(filesystem.replace, path, bytes(encode_snapshot(self._producers)))):
+            filesystem.remove(path)
+
+    def _check_boundaries(self, count: int) -> None:
+        """Look for lost markers after each of the first `count` segments, unless that is unlikely to be needed."""
+        has_transactions = any(len(segment.txn_index) for segment in self._segments) or any(
+            state.coordinator_epoch >= 0 or state.current_txn_first_offset is not None for state in self._producers
+        )
+        if self._has_lost_segment or (has_transactions and not self._config.is_compacted):
+            for slot, segment in enumerate(self._segments[:-1][:count]):
+                if ends_early(self._context.filesystem, segment):
+                    producers = ProducerStates(_NEVER_MS)
+                    self._load_producers(producers, slot)
+                    self._replay(producers, segment, segment.base_offset, None)
+                    self._check_markers(producers, segment.next_offset)
+
+    def _check_markers(self, producers: ProducerStates, following: int) -> None:
+        """Raise `CorruptLog` if a transaction that is open in `producers` ended in the gap before a segment."""
+        begun = {one.producer_id: first for one in producers if (first := one.current_txn_first_offset) is not None}
+        for producer_id in ended_before(self._context.filesystem, self._directory, following, begun):
+            offset = begun[producer_id]
+            span = self._segments[self._first_from(offset)].locate(offset)
+            if span is not None and span.base_offset == offset:  # otherwise compaction may have removed all of it
+                raise self._tail.corrupt(
+                    f"records before segment {following} are missing, including the marker of the transaction of "
+                    f"producer {producer_id} from offset {offset}"
+                )
 
     def _truncate(self, segment: Segment, later: list[Segment]) -> None:
         """Remove the invalid rest of a segment and the `later` ones. Raises `CorruptLog` unless that is a torn tail."""
         is_padding = not later and segment is not self._segments[-1]  # no offset is missing
         if not is_padding:
             self._tail.prepare_truncation(segment, later)
+        end_offset = segment.next_offset if is_padding else self._tail.end_of_intact(segment, later)
         removed = segment.file.get().size() - segment.size_bytes + sum(one.size_bytes for one in later)
         if later:  # first, or another crash would leave them after an undetectable gap
             self._remove(later)
@@ -464,6 +519,10 @@ class _Loader:
         segment.trim()
         self._truncated_bytes += removed
         _log.warning("%s: truncated %d bytes at offset %d", self._partition, removed, segment.next_offset)
+        if segment.next_offset < end_offset:
+            self._remove_stray_snapshots(segment.next_offset)
+            self._write_epochs(partial(self._epochs.truncate_from_end, segment.next_offset))
+            self._tail.skip_truncated(segment, end_offset, self._epochs.latest_epoch)
 
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
         """Sync the recovered segments: a killed process may have left them only in the page cache.
@@ -480,7 +539,8 @@ class _Loader:
                 mark_failed_flush(self._context.filesystem, self._directory, checked[0].base_offset)
                 raise
         for segment in checked:
-            segment.txn_index.sync()
+            if segment is not self._segments[-1] or _fits(segment.txn_index.store):
+                segment.txn_index.sync()
             self._sync_indexes(segment)
         for path in self._parent_directories():
             self._context.filesystem.sync_directory(path)
@@ -507,6 +567,17 @@ class _Loader:
             segment.retire()
             for path in segment.paths():
                 self._context.filesystem.remove(path)
+
+
+def _fits(write: Callable[[], None]) -> bool:
+    """Write a derived file that can also stay in memory. A log must open on a full disk, or retention cannot run."""
+    try:
+        write()
+    except OSError as error:
+        if not is_out_of_space(error):
+            raise
+        return False
+    return True
 
 
 def _end_above_index(segment: Segment) -> int:

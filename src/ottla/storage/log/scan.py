@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from ottla.errors import KafkaError
-from ottla.records.batch import HEADER_BYTES, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
+from ottla.records.batch import HEADER_BYTES, KNOWN_ATTRIBUTE_BITS, LOG_OVERHEAD_BYTES, MIN_LENGTH, RecordBatch
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.fs.files import File
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
@@ -23,6 +23,13 @@ _FRAME: Final = struct.Struct(">qi4xb")
 _POSSIBLE_FRAME: Final = rb"(?s)\0(?=.{7}(?!\0{4})[\0-\x7f].{7}[\0-\x02])"
 _SEARCH_BYTES: Final = 256 * 1024
 _MAX_UNFRAMED_BYTES: Final = 128 * 1024 * 1024
+_COUNTS: Final = struct.Struct(">21xHi30xi")
+"""A batch's attributes, last offset delta and record count."""
+_LEGACY_KEY_AT: Final = (18, 26)
+_LENGTH_BYTES: Final = 4
+_SECTOR_BYTES: Final = 512
+_HOLE: Final = bytes(32)
+"""More zeros than any header has, and fewer than the smallest write."""
 
 
 class Intact(NamedTuple):
@@ -45,7 +52,7 @@ class Shape(Enum):
     CHECKSUM = "the batch fails its checksum"
     FRAME = "the batch has an invalid offset, length or magic"
     NOISE = "invalid batch header"
-    MISSING = "the end of the log is missing"
+    MISSING = "records are missing"
 
 
 class Invalid(NamedTuple):
@@ -75,9 +82,9 @@ class SegmentScanner:
         self._offset_limit = min(following, base_offset + MAX_RELATIVE_OFFSET + 1)
         self.size_bytes = file.size()
 
-    def pieces(self) -> Iterator[Intact | Invalid]:
-        """Divide the whole file into intact batches with increasing offsets, and the ranges between them."""
-        position, next_offset = 0, self._base_offset
+    def pieces(self, position: int = 0) -> Iterator[Intact | Invalid]:
+        """Divide the file into intact batches with increasing offsets, and the ranges between them."""
+        next_offset = self._base_offset
         while position < self.size_bytes:
             piece = self.intact_at(position, next_offset) or self.invalid_at(position, next_offset)
             if isinstance(piece, Intact):
@@ -100,6 +107,17 @@ class SegmentScanner:
         if end < frame_end and (frame_end == self.size_bytes or self.intact_at(frame_end, next_offset)):
             end = frame_end  # the search found a record's value that is itself a batch
         return Invalid(position, end, next_offset, Shape.CHECKSUM)
+
+    def has_hole(self, invalid: Invalid) -> bool:
+        """True if part of the range may never have reached the disk. Such sectors read as zeros."""
+        first = self._file.pread(_SECTOR_BYTES - invalid.position % _SECTOR_BYTES, invalid.position)
+        last = self._file.pread(_SECTOR_BYTES, (invalid.end - 1) // _SECTOR_BYTES * _SECTOR_BYTES)
+        windows = (
+            self._file.pread(min(_SEARCH_BYTES, invalid.end - start) + len(_HOLE), start)
+            for start in range(invalid.position, invalid.end, _SEARCH_BYTES)
+        )
+        is_first_lost = not any(first) and not invalid.first_offset.to_bytes(8, "big").startswith(first)
+        return is_first_lost or not any(last) or any(_HOLE in window for window in windows)
 
     def _frame_at(self, position: int) -> tuple[int, int, int]:
         """Return the base offset, end position and magic that a header claims."""
@@ -142,6 +160,20 @@ class SegmentScanner:
                 continue
             for match in re.finditer(_POSSIBLE_FRAME, window):
                 is_in_range = next_offset <= _FRAME.unpack_from(window, match.start())[0] < self._offset_limit
-                if is_in_range and self.intact_at(start + match.start(), next_offset):
-                    return start + match.start()
+                candidate = start + match.start()
+                if is_in_range and self._is_consistent(candidate) and self.intact_at(candidate, next_offset):
+                    return candidate
         return self.size_bytes
+
+    def _is_consistent(self, position: int) -> bool:
+        """Check a header before reading the length that it claims. Binary values are full of apparent frames."""
+        _, end, magic = self._frame_at(position)
+        if magic == CURRENT_MAGIC:
+            header = self._file.pread(HEADER_BYTES, position).ljust(HEADER_BYTES, b"\xff")
+            attributes, last_offset_delta, count = _COUNTS.unpack(header)
+            return bool(attributes <= KNOWN_ATTRIBUTE_BITS and 0 <= count <= last_offset_delta + 1)
+        position += _LEGACY_KEY_AT[magic]
+        for _ in range(2):  # the key and the value
+            length = int.from_bytes(self._file.pread(_LENGTH_BYTES, position), "big", signed=True)
+            position += _LENGTH_BYTES + max(length, 0)
+        return position == end

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from enum import Enum, auto
 
 from ottla.health import Problem
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
@@ -10,12 +11,19 @@ from ottla.records.builder import empty_batch
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog, mark_corrupt, save_removed
 from ottla.storage.log.producer_state import ProducerStates
-from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner, Shape
-from ottla.storage.log.segment import (
-    Segment,
-)
+from ottla.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, Shape
+from ottla.storage.log.segment import Segment
 
 _log = logging.getLogger(__name__)
+
+
+class Damage(Enum):
+    """What the crash can have done above the durable offset, besides leaving an incomplete last batch."""
+
+    NONE = auto()
+    HOLES = auto()
+    """Unsynced sectors may be zeros, and unsynced files too short."""
+    ANY = auto()
 
 
 class TailPolicy:
@@ -28,15 +36,14 @@ class TailPolicy:
         directory: str,
         producers: ProducerStates,
         durable_offset: int,
-        *,
-        may_have_holes: bool,
+        damage: Damage,
     ) -> None:
         self._context = context
         self._partition = partition
         self._directory = directory
         self._producers = producers
         self._durable_offset = durable_offset
-        self._may_have_holes = may_have_holes
+        self._damage = damage
 
     def prepare_truncation(self, segment: Segment, later: list[Segment]) -> Invalid:
         """Raise `CorruptLog` unless everything after the valid part of `segment` may be removed.
@@ -49,15 +56,40 @@ class TailPolicy:
         was_durable = segment.next_offset < self._durable_offset
         if was_durable:
             is_allowed = invalid.shape is Shape.INCOMPLETE and not later and self._can_skip_offsets
+        elif self._damage is Damage.HOLES and has_batches:
+            is_allowed = invalid.shape is Shape.INCOMPLETE or scanner.has_hole(invalid)
         else:
-            is_allowed = self._may_have_holes or not has_batches
+            is_allowed = self._damage is Damage.ANY or not has_batches
         if not is_allowed:
             raise self.corrupt(f"{segment.file.path}, {invalid.description}")
-        if has_batches or was_durable:
+        if has_batches or was_durable or (invalid.shape is Shape.NOISE and not scanner.has_hole(invalid)):
             self._save(segment, invalid.position)
             for one in later:
                 self._save(one, 0)
         return invalid
+
+    def explains_loss_from(self, offset: int) -> bool:
+        """True if the crash can have removed whole batches from this offset on."""
+        return self._damage is not Damage.NONE and offset >= self._durable_offset
+
+    def end_of_intact(self, segment: Segment, later: list[Segment]) -> int:
+        """Return the offset after the batches beyond a hole. They were acknowledged if the hole is corruption."""
+        end_offset = segment.next_offset
+        for one in (segment, *later) if self._damage is Damage.HOLES else ():
+            scanner = SegmentScanner(one.file.get(), one.base_offset, NO_FOLLOWING)
+            for piece in scanner.pieces(segment.size_bytes if one is segment else 0):
+                if isinstance(piece, Intact) and segment.can_hold(piece.next_offset - 1):
+                    end_offset = max(end_offset, piece.next_offset)
+        return end_offset
+
+    def skip_truncated(self, active: Segment, end_offset: int, leader_epoch: int) -> None:
+        """Keep the offsets up to `end_of_intact` from being reused."""
+        message = (
+            f"{self._partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at a hole such as a "
+            "power cut leaves in unsynced data. They are skipped, and their bytes are saved in *.removed files"
+        )
+        _extend(active, end_offset, leader_epoch)
+        self._context.health.report(Problem("truncation", self._partition, message), _log)
 
     def _save(self, segment: Segment, position: int) -> None:
         file = segment.file.get()
@@ -77,13 +109,17 @@ class TailPolicy:
         problem = f"{self._partition} ends at offset {active.next_offset}, below its recovery point {end_offset}"
         if not self._can_skip_offsets or not active.can_hold(end_offset - 1):
             raise self.corrupt(problem)
-        filler = empty_batch(active.next_offset, end_offset - 1, leader_epoch)
-        active.trim()
-        active.file.get().append(filler)
-        active.note_batch(len(filler), end_offset - 1, NO_TIMESTAMP_MS, beyond_limit=True)
+        _extend(active, end_offset, leader_epoch)
         message = f"{problem}: the records in between are lost, and their offsets are skipped"
         self._context.health.report(Problem("data-loss", self._partition, message), _log)
 
     def corrupt(self, problem: str) -> CorruptLog:
         """Mark the log as corrupt, and return the error to raise."""
         return mark_corrupt(self._context.filesystem, self._directory, problem, self._durable_offset)
+
+
+def _extend(active: Segment, end_offset: int, leader_epoch: int) -> None:
+    filler = empty_batch(active.next_offset, end_offset - 1, leader_epoch)
+    active.trim()
+    active.file.get().append(filler)
+    active.note_batch(len(filler), end_offset - 1, NO_TIMESTAMP_MS, beyond_limit=True)

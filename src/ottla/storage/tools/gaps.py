@@ -15,6 +15,7 @@ from ottla.model import NO_LEADER_EPOCH
 from ottla.records.batch import BATCH_LENGTH_AT, CRC_AT, HEADER_BYTES, LOG_OVERHEAD_BYTES, RecordBatch
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.log.boundaries import ended_before
 from ottla.storage.log.index import CorruptIndex
 from ottla.storage.log.scan import NO_FOLLOWING, Intact, Invalid, SegmentScanner, Shape
 from ottla.storage.log.segment import LOG_SUFFIX, TXN_INDEX_SUFFIX, format_offset
@@ -64,7 +65,7 @@ def find_gaps(filesystem: FileSystem, directory: str, durable_offset: int, *, wa
     """Read a whole log, which should reach `durable_offset`. Raises `OSError`."""
     bases = file_offsets(filesystem.list(directory), LOG_SUFFIX)
     stems = [f"{directory}/{format_offset(base_offset)}" for base_offset in bases]
-    finder = _GapFinder(durable_offset, was_clean=was_clean)
+    finder = _GapFinder(filesystem, durable_offset, was_clean=was_clean)
     for stem, base_offset, following in zip(stems, bases, [*bases[1:], NO_FOLLOWING], strict=False):
         index = TransactionIndex(filesystem, stem + TXN_INDEX_SUFFIX, base_offset)
         aborts: list[AbortedTxn] = []
@@ -77,7 +78,8 @@ def find_gaps(filesystem: FileSystem, directory: str, durable_offset: int, *, wa
 
 
 class _GapFinder:
-    def __init__(self, durable_offset: int, *, was_clean: bool) -> None:
+    def __init__(self, filesystem: FileSystem, durable_offset: int, *, was_clean: bool) -> None:
+        self._filesystem = filesystem
         self._durable_offset = durable_offset
         self._was_clean = was_clean
         self._gaps: list[Gap] = []
@@ -103,9 +105,19 @@ class _GapFinder:
                     next_offset = self._end_of_tail(file, piece)
                 self._add_gap(file, Gap(path, piece, self._leader_epoch, next_offset), aborts)
             self._next_offset = next_offset
+        missing = Invalid(scanner.size_bytes, scanner.size_bytes, next_offset, Shape.MISSING)
         if following == NO_FOLLOWING and next_offset < self._durable_offset:
-            missing = Invalid(scanner.size_bytes, scanner.size_bytes, next_offset, Shape.MISSING)
             self._add_gap(file, Gap(path, missing, self._leader_epoch, self._durable_offset), aborts)
+        elif next_offset < following < NO_FOLLOWING:
+            self._check_boundary(Gap(path, missing, self._leader_epoch, following))
+
+    def _check_boundary(self, gap: Gap) -> None:
+        """Count the offsets between two segments as lost if they held a marker. Otherwise they may be compacted."""
+        begun = {producer_id: txn.batches[0].base_offset for producer_id, txn in self._open.items()}
+        ended = ended_before(self._filesystem, gap.path.rpartition("/")[0], gap.end_offset, begun)
+        if ended:
+            gap.in_doubt = [self._open.pop(producer_id) for producer_id in ended]
+            self._gaps.append(gap)
 
     def finish(self) -> list[Gap]:
         for gap in self._gaps:

@@ -77,9 +77,9 @@ def repair_partition(
         return [*(edit.finding() for edit in edits), *others]
     filesystem.remove(f"{path}/{RESUME_POINTS}")
     write_marker(filesystem, path, durable_offset)
-    if gaps:
-        _remove_snapshots(filesystem, path)
     lost = [*apply_edits(filesystem, edits), *repair_jafka_segments(filesystem, path)]
+    if gaps:  # not earlier, because they are evidence of lost markers
+        _remove_snapshots(filesystem, path)
     _rebuild(filesystem, partition, path, found)
     return lost + [finding for finding in others if not finding.loses_bytes]
 

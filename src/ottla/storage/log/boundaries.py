@@ -1,0 +1,48 @@
+"""Finds transaction markers that were lost between two segments, as with a deleted or truncated file.
+
+Compaction leaves gaps there too, so missing offsets prove nothing. But it keeps a marker as long as any batch of its
+transaction, and the producer snapshot at the next segment's base offset shows which transactions had ended by then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing, suppress
+from typing import Final
+
+from ottla.errors import KafkaStorageError
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
+from ottla.storage.log.segment import SNAPSHOT_SUFFIX, Segment, format_offset, walk_batches
+
+_POSITION_BYTES: Final = 4
+
+
+def snapshot_path(directory: str, offset: int) -> str:
+    return f"{directory}/{format_offset(offset)}{SNAPSHOT_SUFFIX}"
+
+
+def ends_early(filesystem: FileSystem, segment: Segment) -> bool:
+    """True if an inactive segment stops short of the next one. Reads only the ends of its files. Raises `OSError`."""
+    position = 0
+    with suppress(FileNotFoundError), closing(filesystem.open(segment.offset_index.path)) as index:
+        position = int.from_bytes(index.pread(_POSITION_BYTES, max(index.size() - _POSITION_BYTES, 0)), "big")
+    with suppress(KafkaStorageError), closing(filesystem.open(segment.file.path)) as file:
+        spans = walk_batches(file, position, segment.size_bytes)
+        return all(span.last_offset + 1 < segment.next_offset for span in spans)
+    return False  # corrupt, which is for the scrubber to report
+
+
+def ended_before(filesystem: FileSystem, directory: str, offset: int, first_offsets: Mapping[int, int]) -> list[int]:
+    """Of open transactions, given by producer id, return those that the snapshot at `offset` shows to have ended.
+
+    Raises `OSError`.
+    """
+    if not first_offsets:
+        return []
+    try:
+        states = decode_snapshot(filesystem.read(snapshot_path(directory, offset)))
+    except (FileNotFoundError, CorruptSnapshot):
+        return []
+    later = {one.producer_id: one.current_txn_first_offset for one in states}
+    return [one for one, first in first_offsets.items() if (begun := later.get(one)) is None or begun > first]

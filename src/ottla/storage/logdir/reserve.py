@@ -1,0 +1,32 @@
+"""Disk space that is set aside so that a broker can start on a full disk, and then free more through retention.
+
+The file is empty, with preallocated blocks, so it costs neither writes nor space in a backup.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from typing import Final
+
+from ottla.storage.fs.files import FileSystem
+
+FILE_NAME: Final = ".ottla-reserve"
+RESERVE_BYTES: Final = 256 * 1024
+_STEP_BYTES: Final = 4096
+
+
+def release_reserve(filesystem: FileSystem, directory: str) -> None:
+    """Free the reserve if the disk is nearly full. Raises `OSError`."""
+    if 0 <= filesystem.volume_bytes(directory)[1] < RESERVE_BYTES:
+        filesystem.remove(f"{directory}/{FILE_NAME}")
+
+
+def renew_reserve(filesystem: FileSystem, directory: str) -> None:
+    """Set aside as much of the reserve as fits."""
+    if filesystem.volume_bytes(directory)[1] <= 0:
+        return
+    with suppress(OSError), closing(filesystem.open(f"{directory}/{FILE_NAME}", create=True)) as file:
+        for size_bytes in range(RESERVE_BYTES, 0, -_STEP_BYTES):
+            with suppress(OSError):
+                file.preallocate(size_bytes)
+                return
