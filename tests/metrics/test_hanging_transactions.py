@@ -39,6 +39,10 @@ async def test_only_a_transaction_without_a_coordinator_hangs(tmp_path, monkeypa
         assert (await scrape(server))("ottla_hanging_transactions") == [0]
         assert json.loads((await run(server, "find-hanging", "--json")).stdout) == []
 
+        await admin.create_topic("broken")
+        next(tmp_path.rglob("broken-0")).joinpath(f"{0:020}.log").write_bytes(bytes(100))
+        assert "broken-0 cannot be examined" in (await run(server, "find-hanging")).stderr
+
 
 @asynchronous
 async def test_a_tracked_transaction_hangs_once_it_has_outlived_every_timeout(tmp_path, monkeypatch):

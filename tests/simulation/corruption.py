@@ -59,6 +59,7 @@ async def _crash(world, path, data):
         waits = bytes(24) in data or not any(data[(len(data) - 1) // 512 * 512 :]) or world.chance(0.5)
         await asyncio.sleep(2 * MINUTE * waits)
         machine.disk.sync_file(path)
+        machine.disk.sync_directory(path.rsplit("/", 2)[0])  # the boot record, which the kernel writes within seconds
         machine.cut_power()
         return waits
     machine.kill()

@@ -111,8 +111,7 @@ def test_a_hole_that_a_power_cut_explains_is_truncated_and_saved():
     assert (log.append(b"new"), log.problems()) == (8, {"truncation"})
 
 
-@pytest.mark.parametrize("offset", [2, 7])
-@pytest.mark.parametrize("event", ["reboot", "upgrade"])
+@pytest.mark.parametrize(("event", "offset"), [("reboot", 2), ("reboot", 7), ("upgrade", 2)])
 def test_a_power_cut_does_not_explain_a_flipped_bit(event, offset):
     log = filled()
     path, position, _ = log.locate(offset)
@@ -122,7 +121,18 @@ def test_a_power_cut_does_not_explain_a_flipped_bit(event, offset):
     else:
         log.kill()
         log.disk.remove("/data/.ottla-boot-id")
+        log.disk.make_directory("/data/__cluster_metadata-0")
+        log.disk.write("/data/__cluster_metadata-0/recovery-point", b"")
     check_starts_offline(log)
+
+
+def test_truncating_a_log_as_kafka_would_is_reported():
+    log = filled()
+    log.flip(log.locate(0)[0], 70)
+    log.kill()
+    log.disk.remove("/data/.ottla-boot-id")
+    log.start()
+    assert (log.problems(), len(log.files(".removed"))) == ({"truncation"}, 1)
 
 
 @pytest.mark.parametrize("sector", range(3))

@@ -204,7 +204,7 @@ class LogLoader:
             location.log_start_offset,
             location.directory in self._synced,
             location.acknowledged_offset,
-            Damage.HOLES if location.directory.may_have_holes else Damage.NONE,
+            _possible_damage(location.directory),
             uses_resume_points=True,
         )
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
@@ -286,3 +286,9 @@ class LogLoader:
         now_ms = self._context.clock.wall_ms()
         for log in self.opened.values():
             log.producers.expire(now_ms)
+
+
+def _possible_damage(directory: LogDirectory) -> Damage:
+    if not directory.may_have_holes:
+        return Damage.NONE
+    return Damage.HOLES if directory.is_from_ottla else Damage.ANY

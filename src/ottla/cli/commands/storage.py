@@ -18,11 +18,12 @@ from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.storage.journal.replay import replay_journal
-from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, LogDirectory
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LogDirectory
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.tools.completeness import find_missing
 from ottla.storage.tools.dump import Row
 from ottla.storage.tools.inspection import describe_directory, partition_directories
+from ottla.storage.tools.ownership import keeping_owner
 from ottla.storage.tools.repair import partition_of, repair_partition
 from ottla.storage.tools.verify import Finding, verify_partition
 
@@ -76,7 +77,8 @@ def verify(directory: Path, as_json: bool) -> None:
     filesystem = read_only_filesystem()
     with _locked(filesystem, directory):
         findings, _ = _replay_journal(filesystem, directory)
-        findings += [finding for path in paths for finding in verify_partition(filesystem, path)]
+        for path in paths:
+            findings += verify_partition(filesystem, path, was_running=_was_running(directory))
         findings += _find_missing(filesystem, directory)
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
@@ -101,7 +103,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     """
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
     paths = _partitions(directory)
-    with _locked(filesystem, directory):
+    with keeping_owner([] if dry_run else [str(directory), *paths]), _locked(filesystem, directory):
         findings, journaled_offsets = _replay_journal(filesystem, directory)
         missing = _find_missing(filesystem, directory)
         errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
@@ -113,7 +115,14 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
                 if partition.topic == METADATA_TOPIC and not cut_metadata:
                     _check_metadata(filesystem, path)
                 durable_offset = max(durable_offsets.get(partition, 0), journaled_offsets.get(partition, 0))
-                findings += repair_partition(filesystem, path, durable_offset, was_clean=was_clean, is_dry_run=dry_run)
+                findings += repair_partition(
+                    filesystem,
+                    path,
+                    durable_offset,
+                    was_clean=was_clean,
+                    was_running=_was_running(directory),
+                    is_dry_run=dry_run,
+                )
             except (KafkaStorageError, OSError) as error:
                 errors.append(f"{path} was not repaired: {error}")
     _print_findings(findings, as_json)
@@ -123,6 +132,10 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     for message in errors:
         say_error(message)
     sys.exit(1 if errors else 0)
+
+
+def _was_running(directory: Path) -> bool:
+    return (directory / META_PROPERTIES).exists() and not (directory / CLEAN_SHUTDOWN).exists()
 
 
 def _replay_journal(filesystem: FileSystem, directory: Path) -> tuple[list[Finding], dict[TopicPartition, int]]:

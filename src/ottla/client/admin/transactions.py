@@ -171,7 +171,7 @@ class Transactions:
             if isinstance(producers, UnknownTopicOrPartition):
                 continue
             if isinstance(producers, KafkaError):
-                raise producers
+                raise type(producers)(f"{partition} cannot be examined: {producers}")
             found.update(
                 HangingTransaction(*partition, one.txn_start_offset, one.producer_id, one.producer_epoch)
                 for one in producers

@@ -6,7 +6,7 @@ import logging
 from enum import Enum, auto
 
 from ottla.health import Problem
-from ottla.model import NO_TIMESTAMP_MS, TopicPartition
+from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.builder import empty_batch
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog, mark_corrupt, save_removed
@@ -24,6 +24,7 @@ class Damage(Enum):
     HOLES = auto()
     """Unsynced sectors may be zeros, and unsynced files too short."""
     ANY = auto()
+    """After a failed fsync, and in Kafka's directories, which are recovered as Kafka would."""
 
 
 class TailPolicy:
@@ -75,20 +76,21 @@ class TailPolicy:
     def end_of_intact(self, segment: Segment, later: list[Segment]) -> int:
         """Return the offset after the batches beyond a hole. They were acknowledged if the hole is corruption."""
         end_offset = segment.next_offset
-        for one in (segment, *later) if self._damage is Damage.HOLES else ():
+        for one in (segment, *later) if self._partition.topic != METADATA_TOPIC else ():
             scanner = SegmentScanner(one.file.get(), one.base_offset, NO_FOLLOWING)
             for piece in scanner.pieces(segment.size_bytes if one is segment else 0):
                 if isinstance(piece, Intact) and segment.can_hold(piece.next_offset - 1):
                     end_offset = max(end_offset, piece.next_offset)
         return end_offset
 
-    def skip_truncated(self, active: Segment, end_offset: int, leader_epoch: int) -> None:
-        """Keep the offsets up to `end_of_intact` from being reused."""
+    def finish_truncation(self, active: Segment, end_offset: int, leader_epoch: int) -> None:
+        """Report the removal of intact batches. After a hole, keep their offsets from being reused."""
         message = (
-            f"{self._partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at a hole such as a "
-            "power cut leaves in unsynced data. They are skipped, and their bytes are saved in *.removed files"
+            f"{self._partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at invalid bytes that "
+            "are not known to have been synced before the crash; they are saved in *.removed files"
         )
-        _extend(active, end_offset, leader_epoch)
+        if self._damage is Damage.HOLES:
+            _extend(active, end_offset, leader_epoch)
         self._context.health.report(Problem("truncation", self._partition, message), _log)
 
     def _save(self, segment: Segment, position: int) -> None:

@@ -48,6 +48,7 @@ JAFKA_SUFFIX: Final = ".jafka"
 JAFKA_CLEAN_SHUTDOWN: Final = ".jafka_cleanshutdown"
 
 NO_BROKER_EPOCH: Final = -1
+_OWN_FILES: Final = (BOOT_ID, f"{METADATA_TOPIC}-0/recovery-point")
 _META_VERSION: Final = 1
 _MAX_NAME_BYTES: Final = 255
 _MAX_LISTED: Final = 3
@@ -87,6 +88,7 @@ class LogDirectory:
         "_lock",
         "broker_epoch",
         "is_cordoned",
+        "is_from_ottla",
         "may_have_holes",
         "meta",
         "partition_count",
@@ -99,6 +101,8 @@ class LogDirectory:
         self.path = path
         self.meta: MetaProperties | None = None
         self.was_clean = False
+        self.is_from_ottla = False
+        """True if any release of Ottla had used the directory before this startup."""
         self.may_have_holes = True
         """False if the machine has not rebooted since all logs were last recovered."""
         self.removals = 0
@@ -207,6 +211,7 @@ class LogDirectory:
             self.broker_epoch = parse_clean_shutdown(self._filesystem.read(path))
         with suppress(FileNotFoundError):
             self.may_have_holes = self._filesystem.read(self._file(BOOT_ID)) != self._boot_record()
+        self.is_from_ottla = any(self._filesystem.exists(self._file(name)) for name in _OWN_FILES)
         return self.was_clean
 
     def record_boot(self) -> None:

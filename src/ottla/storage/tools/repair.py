@@ -53,7 +53,13 @@ class InlineOffload:
 
 
 def repair_partition(
-    filesystem: FileSystem, path: str, durable_offset: int = 0, *, was_clean: bool = False, is_dry_run: bool = False
+    filesystem: FileSystem,
+    path: str,
+    durable_offset: int = 0,
+    *,
+    was_clean: bool = False,
+    was_running: bool = False,
+    is_dry_run: bool = False,
 ) -> list[Finding]:
     """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
 
@@ -62,7 +68,7 @@ def repair_partition(
     """
     partition = partition_of(path)
     finish_swaps(filesystem, path)
-    found = list(verify_partition(filesystem, path))
+    found = list(verify_partition(filesystem, path, was_running=was_running))
     if partition.topic == METADATA_TOPIC:
         if found and not is_dry_run:
             filesystem.remove(f"{path}/{METADATA_RECOVERY_POINT}")

@@ -50,13 +50,16 @@ class _Checked(NamedTuple):
 
     positions: dict[int, int]
     """Last offset of each batch to its position."""
-    aborts: set[int]
-    """Offsets of the markers that ended a transaction by aborting it."""
+    aborts: dict[int, tuple[int, int]]
+    """By marker offset, each aborted transaction's producer id and its first offset in this segment."""
     invalid: list[Invalid]
 
 
-def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding]:
-    """Yield the problems in a partition's directory, oldest segment first. Raises `OSError`."""
+def verify_partition(filesystem: FileSystem, directory: str, *, was_running: bool = False) -> Iterator[Finding]:
+    """Yield the problems in a partition's directory, oldest segment first. Raises `OSError`.
+
+    If a broker `was_running`, the active segment's indexes were in its memory, and the next startup rebuilds them.
+    """
     names = set(filter(is_log_file, filesystem.list(directory)))
     bases = file_offsets(names, LOG_SUFFIX)
     is_metadata, is_cut = directory.endswith(f"/{METADATA_TOPIC}-0"), False
@@ -78,6 +81,8 @@ def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding
             is_cut, size_bytes = True, filesystem.size(stem + LOG_SUFFIX)
             findings = [findings[0]._replace(loses_bytes=size_bytes - checked.invalid[0].position)]
         yield from findings
+        if was_running and following == NO_FOLLOWING:
+            break
         yield from _check_indexes(filesystem, stem, base_offset, checked)
         yield from _check_txn_index(filesystem, stem + TXN_INDEX_SUFFIX, base_offset, checked)
     for name in sorted(names):
@@ -89,8 +94,8 @@ def verify_partition(filesystem: FileSystem, directory: str) -> Iterator[Finding
 
 
 def _check_log(filesystem: FileSystem, path: str, base_offset: int, following: int) -> _Checked:
-    checked = _Checked({}, set(), [])
-    open_txns: set[int] = set()
+    checked = _Checked({}, {}, [])
+    open_txns: dict[int, int] = {}
     with closing(filesystem.open(path)) as file:
         for piece in SegmentScanner(file, base_offset, following).pieces():
             if isinstance(piece, Invalid):
@@ -102,15 +107,15 @@ def _check_log(filesystem: FileSystem, path: str, base_offset: int, following: i
     return checked
 
 
-def _note_txn(batch: RecordBatch, open_txns: set[int], checked: _Checked) -> None:
+def _note_txn(batch: RecordBatch, open_txns: dict[int, int], checked: _Checked) -> None:
     if not batch.is_control:
         if batch.is_transactional:
-            open_txns.add(batch.producer_id)
+            open_txns.setdefault(batch.producer_id, batch.base_offset)
         return
     marker = marker_of(batch)
     if marker is not None and marker.type is ControlType.ABORT and batch.producer_id in open_txns:
-        checked.aborts.add(batch.last_offset)
-    open_txns.discard(batch.producer_id)
+        checked.aborts[batch.last_offset] = batch.producer_id, open_txns[batch.producer_id]
+    open_txns.pop(batch.producer_id, None)
 
 
 def _check_indexes(filesystem: FileSystem, stem: str, base_offset: int, checked: _Checked) -> Iterator[Finding]:
@@ -145,7 +150,8 @@ def _check_txn_index(filesystem: FileSystem, path: str, base_offset: int, checke
     except CorruptIndex as error:
         yield Finding(path, str(error).removeprefix(path).strip())
         return
-    missing = checked.aborts - {txn.last_offset for txn in index}
+    indexed = {(txn.last_offset, txn.producer_id): txn.first_offset for txn in index}
+    missing = [last for last, (one, first) in checked.aborts.items() if indexed.get((last, one), last) > first]
     if missing:
         yield Finding(path, f"lacks the transaction aborted at offset {min(missing)}")
 
