@@ -218,8 +218,8 @@ def test_a_disk_is_filled_to_the_last_block_and_freed_by_deleting_topics(
             for name in ("kept", "large", *small):
                 await room.create(name)
             before = await usable_bytes(room)
-            assert len(await produce_until_full(room, "large", acks)) > 1000
             told = [await room.append("kept", b"%d" % number) for number in range(10)]
+            assert len(await produce_until_full(room, "large", acks)) > 1000
             assert await usable_bytes(room) < before // 100, "who watches this is warned"
             while disk.free_blocks:  # the last block of a file has room for small records yet
                 disk.take(str(tmp_path / f"ballast-{disk.free_blocks}"), 4096)

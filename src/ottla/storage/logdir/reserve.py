@@ -13,6 +13,7 @@ from ottla.storage.fs.files import FileSystem
 FILE_NAME: Final = ".ottla-reserve"
 RESERVE_BYTES: Final = 256 * 1024
 _STEP_BYTES: Final = 4096
+_VOLUME_DIVISOR: Final = 32
 
 
 def release_reserve(filesystem: FileSystem, directory: str) -> None:
@@ -23,10 +24,11 @@ def release_reserve(filesystem: FileSystem, directory: str) -> None:
 
 def renew_reserve(filesystem: FileSystem, directory: str) -> None:
     """Set aside as much of the reserve as fits."""
-    if filesystem.volume_bytes(directory)[1] <= 0:
+    total_bytes, free_bytes = filesystem.volume_bytes(directory)
+    if free_bytes <= 0:
         return
     with suppress(OSError), closing(filesystem.open(f"{directory}/{FILE_NAME}", create=True)) as file:
-        for size_bytes in range(RESERVE_BYTES, 0, -_STEP_BYTES):
+        for size_bytes in range(min(RESERVE_BYTES, total_bytes // _VOLUME_DIVISOR), 0, -_STEP_BYTES):
             with suppress(OSError):
                 file.preallocate(size_bytes)
                 return
