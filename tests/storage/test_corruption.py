@@ -196,6 +196,30 @@ def test_a_marker_that_is_lost_with_its_segment_exposes_nothing(loss, end):
     assert log.read_committed() == {1: b"spanning", 3: b"committed"}
 
 
+def test_a_marker_that_a_power_cut_took_before_a_roll_exposes_nothing():
+    log = transactions_across_segments()
+    log.cut_power()
+    log.disk.write(log.locate(2)[0], b"")
+    log.start()
+    assert (log.read_committed(), log.problems(), log.append(b"new")) == ({}, {"truncation"}, 6)
+
+
+def test_a_moved_log_does_not_inherit_the_checkpoints_of_a_deleted_topic():
+    log = filled(properties={"log.dirs": "/data,/other"})
+    log.manager.checkpoint()
+    log.manager.delete(TP)
+    log.topic_id = TopicId(bytes(range(16)))
+    log.manager.directory_admin.move_to_directory(TP, "/other")
+    log.manager.create(TP, log.topic_id, log.config)
+    log.append(b"new")
+    log.manager.directory_admin.move_to_directory(TP, "/data")
+    log.faults.fails = lambda _, path: "offset-checkpoint" in path
+    log.advance(1)
+    log.kill()
+    log.start()
+    assert (log.manager.directory_of(TP).path, log.append(b"next"), log.problems()) == ("/data", 1, set())
+
+
 def test_a_marker_that_compaction_removed_is_not_lost():
     log = transactions_across_segments(cleanup_policy=("compact",), delete_retention_ms=1, internal_segment_bytes=160)
     for _ in range(8):

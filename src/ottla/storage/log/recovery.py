@@ -457,14 +457,13 @@ class _Loader:
             replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
             if segment.size_bytes < size_bytes:
                 self._truncate(segment, [] if segment.next_offset == following else later)
+            elif later and segment.next_offset < following:
+                has_gap = True
+                self._check_gap(segment, later)
             if segment is self._segments[-1]:
                 if not is_synced or self._truncated_bytes:
                     _fits(segment.store_indexes)
                 break
-            if segment.next_offset < following:
-                has_gap = True
-                if not self._tail.explains_loss_from(segment.next_offset):
-                    self._check_markers(self._producers, following)
             segment.store_indexes()
             if has_gap:
                 self._replace_snapshot(following)
@@ -473,6 +472,13 @@ class _Loader:
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._write_epochs(self._epochs.store)
+
+    def _check_gap(self, segment: Segment, later: list[Segment]) -> None:
+        """Keep `later` segments from deciding a transaction whose own marker was lost before them."""
+        if problem := self._find_lost_marker(self._producers, later[0].base_offset):
+            if not self._tail.explains_loss_from(segment.next_offset):
+                raise self._tail.corrupt(problem)
+            self._truncate(segment, later)
 
     def _replace_snapshot(self, offset: int) -> None:
         """The old snapshot may cover lost batches, so that a later startup would take their retries for duplicates."""
@@ -491,19 +497,21 @@ class _Loader:
                     producers = ProducerStates(_NEVER_MS)
                     self._load_producers(producers, slot)
                     self._replay(producers, segment, segment.base_offset, None)
-                    self._check_markers(producers, segment.next_offset)
+                    if problem := self._find_lost_marker(producers, segment.next_offset):
+                        raise self._tail.corrupt(problem)
 
-    def _check_markers(self, producers: ProducerStates, following: int) -> None:
-        """Raise `CorruptLog` if a transaction that is open in `producers` ended in the gap before a segment."""
+    def _find_lost_marker(self, producers: ProducerStates, following: int) -> str | None:
+        """Describe a transaction that is open in `producers` and ended in the gap before a segment, if any."""
         begun = {one.producer_id: first for one in producers if (first := one.current_txn_first_offset) is not None}
         for producer_id in ended_before(self._context.filesystem, self._directory, following, begun):
             offset = begun[producer_id]
             span = self._segments[self._first_from(offset)].locate(offset)
             if span is not None and span.base_offset == offset:  # otherwise compaction may have removed all of it
-                raise self._tail.corrupt(
+                return (
                     f"records before segment {following} are missing, including the marker of the transaction of "
                     f"producer {producer_id} from offset {offset}"
                 )
+        return None
 
     def _truncate(self, segment: Segment, later: list[Segment]) -> None:
         """Remove the invalid rest of a segment and the `later` ones. Raises `CorruptLog` unless that is a torn tail."""
