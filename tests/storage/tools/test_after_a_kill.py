@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from confluent_kafka import Producer
 
 from ottla.cli.commands.storage import storage
-from tests.support.process import started
+from tests.support.process import command, refused, started
 
 SEGMENT = f"t-0/{0:020}"
 
@@ -32,8 +32,8 @@ def data(killed, tmp_path):
     return shutil.copytree(killed, tmp_path / "data")
 
 
-def run(command, data):
-    result = CliRunner().invoke(storage, [command, str(data)], catch_exceptions=False)
+def run(tool, data):
+    result = CliRunner().invoke(storage, [tool, str(data)], catch_exceptions=False)
     return result.exit_code, result.output
 
 
@@ -43,10 +43,14 @@ def flip(path, position):
     path.write_bytes(content)
 
 
-@pytest.mark.parametrize("command", ["verify", "repair"])
-def test_a_kill_alone_leaves_nothing_to_report(data, command):
-    status, output = run(command, data)
+@pytest.mark.parametrize("tool", ["verify", "repair"])
+def test_a_kill_alone_leaves_nothing_to_report(data, tool):
+    status, output = run(tool, data)
     assert (status, " 0 findings" in f" {output}") == (0, True), output
+
+
+def test_a_partition_is_not_formatted_as_a_log_directory(data):
+    assert "specify its parent" in refused(command(data / "t-0"))[1]
 
 
 def test_a_wrong_producer_in_the_transaction_index_is_found(data):

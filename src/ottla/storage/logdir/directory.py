@@ -129,6 +129,9 @@ class LogDirectory:
             )
         if self._filesystem.exists(self._file(EXPORT_MARKER)):
             raise DirectoryError(f"{self.path} is an incomplete export; run `ottla cluster export` again to finish it")
+        exists = self._filesystem.exists
+        if exists(self._file(PARTITION_METADATA)) and not exists(self._file(META_PROPERTIES)):
+            raise DirectoryError(f"{self.path} is the directory of one partition; specify its parent")
         try:
             self._create()
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))
@@ -252,7 +255,8 @@ class LogDirectory:
             match = re.fullmatch(_PARTITION_DIRECTORY, name)
             if match is None:
                 raise DirectoryError(
-                    f"{self._file(name)} is not named like a partition (topic-number); move it out of {self.path}"
+                    f"{self._file(name)} is not named like a partition (topic-number); move it out of "
+                    f"{os.path.abspath(self.path)}"
                 )
             partition = TopicPartition(match["topic"], int(match["partition"]))
             if partition.topic != METADATA_TOPIC and str(partition) == name:  # `backup-01` is not `backup-1`
