@@ -74,7 +74,7 @@ def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
         run(database_url.replace("@", f"@127.0.0.1:{find_free_port()},127.0.0.1:{first.port},"), scenario)
 
 
-def test_a_primary_whose_standby_was_promoted_is_left_for_good():
+def test_a_primary_whose_standby_was_promoted_is_left_for_good(postgres):
     async def scenario(database):
         session = database.session()
         with pytest.raises(DatabaseError, match="no response"):
@@ -83,11 +83,13 @@ def test_a_primary_whose_standby_was_promoted_is_left_for_good():
         new.stop()
         with pytest.raises(DatabaseError, match="former primary"):
             await query(database.session())
+        second.target_port = postgres.port  # another installation, as after pg_upgrade
+        assert await query(database.session(), "select inet_server_port()") == postgres.port
 
-    with Postgres() as old, Postgres(primary=old) as new:
+    with Postgres() as old, Postgres(primary=old) as new, Proxy(new.port) as second:
         old.require_standby()
         new.promote()
-        run(f"postgresql://ottla@127.0.0.1:{old.port},127.0.0.1:{new.port}/postgres", scenario)
+        run(f"postgresql://ottla@127.0.0.1:{old.port},127.0.0.1:{second.port}/postgres", scenario)
 
 
 def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, database_url, monkeypatch):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.cluster import migrations
-from ottla.cluster.errors import DatabaseError
+from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.services import open_services
 
 ADD_COLUMN = "alter table lease add column note text"
@@ -51,3 +51,12 @@ def test_a_migration_gives_way_to_a_backup(urls, monkeypatch):
     for name in ("RETRY_SECONDS", "LOCK_TIMEOUT_MS", "LAST_LOCK_TIMEOUT_MS"):
         monkeypatch.setattr(migrations, name, 0 if name == "RETRY_SECONDS" else 5)
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    "undo", ["alter table ottla.segment drop constraint segment_pkey", "drop trigger catch_up_seq on ottla.lease"]
+)
+def test_an_unfinished_restore_is_refused(postgres, urls, undo):
+    postgres.sql(undo, urls[0])
+    with pytest.raises(ClusterError, match="only partly restored"):
+        asyncio.run(open_services(*urls))

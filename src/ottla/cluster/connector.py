@@ -52,7 +52,8 @@ class Connector:
         self.current_host = 0
         self._url = url
         self._is_suspect = False
-        self._timeline = ""
+        self._timelines: dict[int, str] = {}
+        """The latest of each installation. A new one, as pg_upgrade creates, counts from 1 again."""
 
     def suspect_host(self) -> None:
         """Try the other hosts first. A primary whose standby was promoted accepts connections but never commits."""
@@ -111,10 +112,12 @@ class Connector:
             raise DatabaseError("the server is not the primary")
         if not is_alone:
             with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
-                timeline = await connection.fetchval("select left(pg_walfile_name(pg_current_wal_lsn()), 8)")
-                if timeline < self._timeline:  # each promotion raises it
+                ((system_id, timeline),) = await connection.fetch(
+                    "select system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) from pg_control_system()"
+                )
+                if timeline < self._timelines.get(system_id, ""):  # each promotion raises it
                     raise DatabaseError("the server is a former primary")
-                self._timeline = timeline
+                self._timelines[system_id] = timeline
 
 
 async def have_own_sessions(first: Connection, second: Connection) -> bool:

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from typing import Final
 
 import asyncpg
 
 from ottla.cluster.database import Connection, Session
-from ottla.cluster.errors import DatabaseError
+from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.schema import TABLES
 
 MIGRATIONS: Final[dict[str, str]] = {
     # Inline payloads are deleted as fast as they are written, which throttled vacuuming cannot follow. Truncation
@@ -44,6 +46,16 @@ MIGRATIONS: Final[dict[str, str]] = {
         create table claim (writer text primary key, number bigint not null);
         create table report (node_id integer primary key, content text not null, expires_at timestamptz not null)
     """,
+    # See `data/orphans.py`. The second part of a key is its lease.
+    "hold-inherited-objects": """
+        create table inheritance (lease text primary key, held_until timestamptz not null);
+        create function hold_inherited() returns trigger language plpgsql as $$ begin
+            new.since = greatest(
+                new.since, (select held_until from ottla.inheritance where lease = split_part(new.object_key, '/', 2)));
+            return new;
+        end $$;
+        create trigger hold_inherited before insert on garbage for each row execute function hold_inherited()
+    """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""
 
@@ -63,10 +75,12 @@ async def migrate(session: Session) -> None:
     """Apply the missing migrations, each in its own transaction. If there are none, nothing is written.
 
     Raises:
+        ClusterError: The tables are only partly restored.
         DatabaseError: A statement failed, or a table stayed locked.
     """
     async with session.use() as connection:
         names = await _missing(connection)
+        await _check_restored(connection, [TABLES, *(sql for name, sql in MIGRATIONS.items() if name not in names)])
     for name in names:
         for timeout_ms in [LOCK_TIMEOUT_MS] * (ATTEMPTS - 1) + [LAST_LOCK_TIMEOUT_MS]:
             if await _try_migration(session, name, timeout_ms):
@@ -83,6 +97,21 @@ async def migrate_new_tables(connection: Connection) -> None:
     """Apply all migrations in the transaction that created the tables."""
     for name in MIGRATIONS:
         await _apply(connection, name)
+
+
+async def _check_restored(connection: Connection, statements: list[str]) -> None:
+    """Rows that a restore has yet to load would look like lost records. It creates keys and triggers after all rows."""
+    rows = await connection.fetch(
+        """with own as (select oid, relname from pg_class where relnamespace = 'ottla'::regnamespace)
+           select 'table ' || relname from own join pg_index on indrelid = own.oid and indisprimary
+           union all select 'trigger ' || tgname from own join pg_trigger on tgrelid = own.oid"""
+    )
+    expected = set(re.findall(r"create ((?:table|trigger) \w+)", "\n".join(statements)))
+    if missing := expected - {name for (name,) in rows}:
+        raise ClusterError(
+            f"the database is only partly restored: the {min(missing)} is missing or incomplete; let the restore "
+            "finish, or repeat it if it failed"
+        )
 
 
 async def _try_migration(session: Session, name: str, lock_timeout_ms: int) -> bool:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
 from ottla.cluster.database import Connection, Database, Session
-from ottla.cluster.errors import ClusterError, MissingObject
+from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
 from ottla.cluster.schema import ACTIVE, CREATING, FORMAT_VERSION, TABLES
 from ottla.cluster.store import ObjectStore
@@ -70,6 +70,12 @@ async def open_services(
         session.close()
     store.require_marker(MARKER_KEY, _marker(services))
     return services
+
+
+async def check_marker(services: Services) -> None:
+    """Raise `StoreError` unless the store still has the cluster's marker."""
+    if await _read_marker(services.store) != _marker(services):
+        raise StoreError(f"{services.store.name} has lost this cluster's {MARKER_KEY}; was it emptied or replaced?")
 
 
 async def _find(session: Session, database: Database, store: ObjectStore) -> Services | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -61,15 +62,18 @@ class ObjectStore:
         self._marker: tuple[Path, bytes] | None = None
         self._folder: Path | None = None
         self._store: LocalStore | S3Store
+        self.address: str
+        """`name` with the host or endpoint that it is relative to."""
         if url.startswith("file:///"):
-            self.name = url
+            self.name, self.address = url, f"{url} on {socket.gethostname()}"
             self._folder = Path(unquote(url.removeprefix("file://")))
             if not self._folder.is_dir():  # not created here: a share that is not mounted must be noticed
                 raise ClusterError(f"ottla.cluster.store: the folder {str(self._folder)!r} does not exist")
             self._store = LocalStore(self._folder)
         elif match := re.fullmatch(_S3_URL, url):
-            self.name = match["name"]
-            self._store = _open_bucket(match["bucket"], match["prefix"] or "", dict(parse_qsl(match["query"] or "")))
+            options = dict(parse_qsl(match["query"] or ""))
+            self.name, self.address = match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}"
+            self._store = _open_bucket(match["bucket"], match["prefix"] or "", options)
         else:
             raise ClusterError(
                 "ottla.cluster.store is not a valid URL; expected s3://BUCKET/PREFIX or file:///PATH, with credentials "
@@ -166,7 +170,7 @@ def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
     """Validate what obstore would panic on, and create its client. It reads the AWS variables itself."""
     if options.keys() - {"endpoint", "region"}:
         raise ClusterError("ottla.cluster.store has an unknown parameter; expected only endpoint and region")
-    endpoint = options.get("endpoint") or next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "")
+    endpoint = _endpoint(options)
     match = re.fullmatch(_ENDPOINT, endpoint)
     if endpoint and (match is None or int(match["port"] or 0) > 0xFFFF):
         raise ClusterError("the store's endpoint (AWS_ENDPOINT_URL) is not a valid URL; expected http(s)://HOST:PORT")
@@ -185,6 +189,10 @@ def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
         raise ClusterError(
             f"cannot use s3://{bucket}{prefix}: check the prefix, and that the AWS variables are complete and valid"
         ) from None
+
+
+def _endpoint(options: dict[str, str]) -> str:
+    return options.get("endpoint") or next(filter(None, map(os.environ.get, _ENDPOINT_VARIABLES)), "")
 
 
 def _describe(message: str) -> str:

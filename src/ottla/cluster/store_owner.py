@@ -12,9 +12,9 @@ from collections.abc import Awaitable
 from typing import Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from ottla.cluster.database import Session
+from ottla.cluster.database import Connection, Session
 from ottla.cluster.errors import MissingObject, NotOwner, StoreError
-from ottla.cluster.services import Services
+from ottla.cluster.services import Services, check_marker
 
 T = TypeVar("T")
 
@@ -68,9 +68,15 @@ class Claimant:
 async def verify_owner(services: Services, session: Session, store_seconds: float | None = None) -> Claim | None:
     """Return the store's claim, if it has one. Raises `NotOwner` if the database lacks it, or `ServiceError`."""
     claim = await read_claim(services, store_seconds)
-    if claim is not None and not await is_known(session, claim):
-        raise not_owner(services)
-    return claim
+    if claim is None:  # a bucket that was emptied or replaced must not be claimed as if it were new
+        await _within(check_marker(services), services.store.name, store_seconds)
+        return None
+    async with session.use(QUERY_SECONDS) as connection:
+        if await _knows(connection, claim):
+            return claim
+        # A primary whose standby was promoted lacks the latest claims too, but it cannot commit.
+        await connection.execute("update cluster set state = state")
+    raise not_owner(services)
 
 
 def not_owner(services: Services) -> NotOwner:
@@ -91,7 +97,11 @@ async def read_claim(services: Services, store_seconds: float | None = None) -> 
 
 async def is_known(session: Session, claim: Claim) -> bool:
     async with session.use(QUERY_SECONDS) as connection:
-        number = await connection.fetchval("select number from claim where writer = $1", claim.writer)
+        return await _knows(connection, claim)
+
+
+async def _knows(connection: Connection, claim: Claim) -> bool:
+    number = await connection.fetchval("select number from claim where writer = $1", claim.writer)
     return number is not None and number >= claim.number
 
 

@@ -86,6 +86,8 @@ async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nod
         faulty.control.on_storage_failure("the disk is too small")
     await asyncio.sleep(1)  # five times the first absence
     assert not faulty.control.is_member
+    with pytest.raises(ClusterError, match="is running"):
+        await nodes.tool(remove_broker, faulty.id)
     await nodes.stop(healthy)
     await until(lambda: faulty.control.is_member)
 

@@ -1,21 +1,23 @@
 """A copy of the database may use the store only in place of a stopped original."""
 
 import asyncio
+import shutil
+from contextlib import closing
 
 import pytest
 
+from ottla.cli.common.cluster_services import DATABASE, STORE
 from ottla.cluster.control import plane
 from ottla.cluster.data import collector
-from ottla.cluster.errors import ClusterError, NotOwner
-from ottla.cluster.store_owner import CLAIM_KEY, Claimant
+from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
+from ottla.cluster.services import MARKER_KEY, open_services
+from ottla.cluster.store_owner import CLAIM_KEY, Claimant, verify_owner
 from ottla.cluster.tools.health import read_health
 from ottla.server import StartError
 from tests.cluster.control.harness import LARGE, clustered
 from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
 from tests.support.polling import until
-
-DATABASE = "ottla.cluster.database"
 
 
 async def back_up(nodes):
@@ -151,3 +153,83 @@ async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes
     nodes.services[DATABASE] = await back_up(nodes)
     await until(take_over)
     assert "halting the cluster" in node.control.failure.result()
+
+
+@pytest.mark.parametrize("accepts_loss", [False, True])
+@clustered
+async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, monkeypatch, accepts_loss):
+    monkeypatch.setattr("ottla.cluster.tools.recovery.MIN_WATCH_SECONDS", 0)
+    await nodes.stop(await start_production(nodes, monkeypatch, claims_every=0.1))
+    original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
+    if accepts_loss:
+        await nodes.accept_loss()
+    drill = await nodes.start(1, {"ottla.cluster.delete.delay.ms": "0"})
+    await drill.room.append("t", LARGE)
+    own_key = await nodes.sql("select object_key from ottla.wal join ottla.lease on id = wal.lease where not fenced")
+    await (await nodes.admin(drill)).delete_topic("t")
+    await collect(drill)
+    await nodes.stop(drill)
+    with pytest.raises(MissingObject):
+        await drill.control._services.store.get(own_key)
+
+    nodes.services[DATABASE] = original
+    assert (await nodes.accept_loss()).losses == []
+
+
+@clustered
+async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_store(nodes, monkeypatch, tmp_path):
+    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+    store, alias, copy = (tmp_path / name for name in ("store", "alias", "copy"))
+    store.mkdir()
+    alias.symlink_to(store)
+    nodes.services[STORE] = store.as_uri()
+    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+    shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*#*"))  # uploads in progress
+    await production.room.append("t", LARGE)
+    await nodes.start(2, {STORE: alias.as_uri()})
+
+    monkeypatch.setattr("ottla.cluster.control.startup.CLAIM_SECONDS", 0.3)
+    nodes.services[STORE] = copy.as_uri()
+    with pytest.raises(ClusterError, match="only a copy of the store"):
+        await nodes.accept_loss()
+    with pytest.raises(StartError, match="only a copy of the store"):
+        await nodes.start(3)
+
+
+def test_a_former_primary_is_not_taken_for_a_copy(tmp_path, monkeypatch):
+    async def scenario():
+        url = old.create_database()
+        behind = await open_services(url, tmp_path.as_uri())
+        new.promote()
+        ahead = await open_services(url.replace(f":{old.port}/", f":{new.port}/"), tmp_path.as_uri())
+        with closing(behind.database), closing(ahead.database):
+            await claim(ahead)
+            monkeypatch.setattr("ottla.cluster.store_owner.QUERY_SECONDS", 0.5)
+            with pytest.raises(DatabaseError, match="no response"):
+                await verify_owner(behind, behind.database.session())
+
+    with Postgres() as old, Postgres(primary=old) as new:
+        old.require_standby()
+        asyncio.run(scenario())
+
+
+@clustered
+async def test_an_emptied_bucket_is_an_outage(nodes, monkeypatch):
+    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+
+    async def is_reported():  # repeated, because a claim of the broker may be in flight
+        await node.control._services.store.delete([MARKER_KEY, CLAIM_KEY])
+        return "emptied or replaced" in "".join(node.server.readiness_problems())
+
+    await until(is_reported)
+
+
+@clustered
+async def test_garbage_whose_row_was_restored_is_kept(nodes, monkeypatch):
+    node = await start_production(nodes, monkeypatch, claims_every=600)
+    key = await nodes.sql(
+        "insert into ottla.garbage select object_key, '2000-01-01' from ottla.wal returning object_key"
+    )
+    await collect(node)
+    assert LARGE in await node.control._services.store.get(key)
+    assert await nodes.sql(f"select count(*) from ottla.garbage where object_key = '{key}'") == "0"

@@ -154,7 +154,8 @@ class Monitor:
         self._note("database", self._services.database.lasting_failure())
         warnings = [problem.message for problem in self._health.problems() if not problem.is_outage]
         can_lead = self._member.is_member and not self._faults
-        report = Report(can_lead, self._health.outages() + warnings[:MAX_LISTED], self._access_settings, self._factors)
+        problems = self._health.outages() + warnings[:MAX_LISTED]
+        report = Report(can_lead, problems, self._access_settings, self._factors, self._services.store.address)
         self._has_reported = True
         try:
             async with self._session.use(QUERY_SECONDS) as connection:

@@ -34,7 +34,7 @@ from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
-from ottla.cluster.control.startup import rule_out_copy
+from ottla.cluster.control.startup import rule_out_copy, rule_out_store_copy
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
@@ -125,6 +125,7 @@ class ControlPlane:
         check_active(self._services.state)
         check_matches_peers(self._config, await self._monitor.read_peers())
         await rule_out_copy(self._services, self._session)
+        await rule_out_store_copy(self._services, self._session, trusts_address=True)
         await self.metadata.load()
 
     def advertise_peer(self, host: str, port: int) -> None:

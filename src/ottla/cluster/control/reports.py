@@ -19,6 +19,7 @@ class Report(NamedTuple):
     problems: list[str]
     access_settings: dict[str, str]
     replication_factors: dict[str, int]
+    store_address: str
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> None:

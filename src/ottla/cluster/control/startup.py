@@ -1,14 +1,24 @@
-"""What a starting broker must establish about its database before it claims the store."""
+"""What a starting broker must establish about its database and its store before it makes a claim."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import time
+from typing import Final
 
 from ottla.cluster.control.leases import find_silent_leases
-from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, mark_orphans
+from ottla.cluster.control.monitor import MAX_INTERVAL_SECONDS, PROBE_SECONDS, ROUNDS
+from ottla.cluster.control.reports import read_reports
+from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inherited_objects, mark_orphans
 from ottla.cluster.database import Session
+from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import not_owner, read_origin, verify_owner
+from ottla.cluster.store_owner import not_owner, read_claim, read_origin, verify_owner
+
+CLAIM_SECONDS: Final = ROUNDS * MAX_INTERVAL_SECONDS + PROBE_SECONDS
+"""Within this time, a broker makes a claim, reports that it cannot, or lets its report expire."""
+_POLL_SECONDS: Final = 0.25
 
 _log = logging.getLogger(__name__)
 
@@ -30,7 +40,30 @@ async def rule_out_copy(services: Services, session: Session) -> None:
     is_restored = claim is not None and claim.origin.tables != origin.tables
     if is_restored and silent and await has_uncommitted_objects(services, session):
         raise not_owner(services)  # the brokers went on writing, and crashed before their next claim
+    if is_restored or (claim is None and silent):  # release 0.2.0 made no claims, so its brokers may be running
+        await hold_inherited_objects(session)
     async with session.use() as connection:
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
     if (claim is None or is_restored) and (count := await mark_orphans(services, session, HOLD)):
         _log.info("keeping %d object(s) that the database does not reference for %d days", count, HOLD.days)
+
+
+async def rule_out_store_copy(services: Services, session: Session, *, trusts_address: bool) -> None:
+    """Raise `ClusterError` if the database has healthy brokers whose claims do not arrive in this store.
+
+    That takes until their next claim, unless the caller `trusts_address` and one of them uses the same.
+    """
+    first, deadline = await read_claim(services), time.monotonic() + CLAIM_SECONDS
+    while True:
+        async with session.use() as connection:
+            addresses = {one.store_address for one in (await read_reports(connection)).values() if one.can_lead}
+        if not addresses or (trusts_address and services.store.address in addresses):
+            return
+        if await read_claim(services) != first:
+            return
+        if time.monotonic() >= deadline:
+            raise ClusterError(
+                f"{services.store.name} is only a copy of the store: the brokers of {services.database.name} use "
+                f"{min(addresses)}; check ottla.cluster.store or, for a drill, ottla.cluster.database"
+            )
+        await asyncio.sleep(_POLL_SECONDS)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
-from ottla.cluster.data.orphans import mark_orphans
+from ottla.cluster.data.orphans import find_unreferenced, mark_orphans
 from ottla.cluster.data.wal import delete_rows, read_live_runs
 from ottla.cluster.database import Session
 from ottla.cluster.schema import ACTIVE
@@ -119,10 +119,11 @@ class Collector:
                     self._delete_delay_ms,
                     _PAGE,
                 )
-            if not rows:
-                return
-            keys = [key for (key,) in rows]
+                if not rows:
+                    return
+                keys = [key for (key,) in rows]
+                unreferenced = await find_unreferenced(connection, keys)  # an operator may have restored their rows
             await verify_owner(self._services, self._session)
-            await self._services.store.delete(keys)
+            await self._services.store.delete(unreferenced)
             async with self._session.use() as connection:
                 await connection.execute("delete from garbage where object_key = any($1::text[])", keys)

@@ -14,10 +14,11 @@ HOLD: Final = timedelta(days=7)
 """How much longer than other garbage an object is kept if it may be the only copy of acknowledged records."""
 
 _OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
-_UNKNOWN: Final = """from unnest($1::text[]) as key
+_UNREFERENCED: Final = """from unnest($1::text[]) as key
     where not exists (select from wal where object_key = key)
-    and not exists (select from segment where object_key = key)
-    and not exists (select from garbage where object_key = key)"""
+    and not exists (select from segment where object_key = key)"""
+_UNKNOWN: Final = f"{_UNREFERENCED} and not exists (select from garbage where object_key = key)"
+_SCAN_SECONDS: Final = 600.0
 
 
 async def mark_orphans(services: Services, session: Session, hold: timedelta = timedelta()) -> int:
@@ -30,6 +31,25 @@ async def mark_orphans(services: Services, session: Session, hold: timedelta = t
             mark = f"insert into garbage select key, now() + $2::interval {_UNKNOWN} on conflict do nothing returning 1"
             count += len(await connection.fetch(mark, final, hold))
     return count
+
+
+async def hold_inherited_objects(session: Session) -> None:
+    """Keep the objects of all leases so far for `HOLD`, even if they become garbage. Raises `DatabaseError`.
+
+    A copy of the database does this before it takes over the store, because its original references them too.
+    """
+    async with session.use(_SCAN_SECONDS) as connection:
+        await connection.execute(
+            """insert into inheritance select lease, now() + $1::interval from (
+                   select replace(id::text, '-', '') from lease
+                   union select distinct split_part(object_key, '/', 2) from segment) as known (lease)
+               order by lease on conflict (lease) do update set held_until = excluded.held_until""",
+            HOLD,
+        )
+
+
+async def find_unreferenced(connection: Connection, keys: Sequence[str]) -> list[str]:
+    return [key for (key,) in await connection.fetch(f"select key {_UNREFERENCED}", keys)]
 
 
 async def has_uncommitted_objects(services: Services, session: Session) -> bool:

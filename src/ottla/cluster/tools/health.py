@@ -12,9 +12,9 @@ from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
-from ottla.cluster.errors import ClusterError, NotOwner
+from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import verify_owner
+from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 
 _TOTALS: Final = """select
@@ -60,10 +60,8 @@ async def read_health(services: Services) -> Health:
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
     problems = _find_problems(services.state, brokers, led.total())
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
-    try:
-        await verify_owner(services, session)
-    except NotOwner as error:
-        problems.insert(0, str(error))
+    if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
+        problems.insert(0, str(not_owner(services)))
     return Health(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
 
 

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.cluster.control.halt import check_active, halt, resume
-from ottla.cluster.data.orphans import HOLD, mark_orphans
+from ottla.cluster.control.startup import rule_out_store_copy
+from ottla.cluster.data.orphans import HOLD, hold_inherited_objects, mark_orphans
 from ottla.cluster.database import Session
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import HALTED
@@ -41,13 +42,14 @@ async def accept_loss(
     `on_loss` is called as soon as a loss is final. Sealed segments are verified by size, or with `is_deep` by checksum.
 
     Raises:
-        ClusterError: Brokers of another database use the store, an import is in progress, or a service failed.
+        ClusterError: Brokers use only the store or only the database, an import is in progress, or a service failed.
         MetadataRefused: A newer release wrote the metadata.
     """
     if services.state != HALTED:
         check_active(services.state)
     session = services.database.session()
     inspect = partial(inspect_cluster, services, session, start_progress, reads_wal=True, reads_segments=is_deep)
+    await rule_out_store_copy(services, session, trusts_address=False)  # a copy lacks objects that are not lost
     claim = await read_claim(services)
     is_owner = claim is not None and claim.origin == await read_origin(session) and await is_known(session, claim)
     if claim is not None and not is_owner:
@@ -55,6 +57,8 @@ async def accept_loss(
     losses, held_objects = [], 0
     if not is_owner or services.state == HALTED or (await inspect()).problems:  # a healthy cluster keeps its brokers
         await halt(session)
+        if not is_owner:
+            await hold_inherited_objects(session)
         held_objects = await mark_orphans(services, session, HOLD)
         await Claimant(services, session, valid_ms=0).claim()
         async for loss in salvage_cluster(services, session, await inspect()):
