@@ -115,6 +115,16 @@ class Postgres(Service):
         self.sql("select pg_reload_conf()")
         wait_until(lambda: self.sql("select sync_state from pg_stat_replication") == "sync", "a synchronous standby")
 
+    def enable_tls(self):
+        """Return the path of a new, self-signed certificate for 127.0.0.1."""
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "data/server.key"]
+        names = ["-subj", "/CN=database", "-addext", "subjectAltName=IP:127.0.0.1"]
+        self._run("openssl", "req", "-x509", *key, *names, "-out", "data/server.crt")
+        self.sql("alter system set ssl = on")
+        self.sql("select pg_reload_conf()")
+        wait_until(lambda: self.sql("show ssl") == "on", "TLS")
+        return self.directory / "data/server.crt"
+
     def promote(self):
         assert self.sql("select pg_promote()") == "t"
 

@@ -62,6 +62,14 @@ def test_libpq_parameters_are_accepted_but_cannot_weaken_commits(database_url):
     assert [show(url, name) for name in ("synchronous_commit", "application_name", "work_mem")] == ["on", "east", "9MB"]
 
 
+def test_tls_verifies_the_name_of_each_host():
+    with Postgres() as server:
+        rest = f"{server.port}/postgres?sslmode=verify-full&sslrootcert={server.enable_tls()}"
+        with pytest.raises(DatabaseError, match="certificate verify failed"):
+            show(f"postgresql://ottla@localhost:{rest}", "ssl")
+        assert show(f"postgresql://ottla@localhost:{server.port},127.0.0.1:{rest}", "ssl") == "on"
+
+
 def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
     async def scenario(database):
         waiting = database.session()
