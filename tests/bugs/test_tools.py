@@ -106,6 +106,7 @@ ALWAYS_ANSWERED = {
     "cluster",
     "ping",
     "ready",
+    "transactions find-hanging",
     "transactions list",
     "users set",
     "users list",
