@@ -141,13 +141,14 @@ def test_a_broker_restarts_on_a_full_disk_and_retention_frees_it(tmp_path, on_tm
     with launched([*on_tmpfs, "sh", "-c", "echo mounted; exec sleep 300"]) as mount:
         mount.wait_for_output("mounted")
         volume = Path(f"/proc/{mount.process.pid}/root{tmp_path}")
-        with started(volume / "data") as broker, Admin(broker.address) as admin:
+        # Without a journal, whose removal at startup would free space.
+        with started(volume / "data", "ottla.journal.bytes=0") as broker, Admin(broker.address) as admin:
             admin.create_topic("ballast", partitions=40)
             producer = Producer(CLIENT | {"bootstrap.servers": broker.address, "batch.size": 1})
             for number in range(120):
                 producer.produce("ballast", bytes(50_000), partition=number % 40)
             assert producer.flush(60) == 0
-        for signal in (TERM, KILL):
+        for signal in (KILL, TERM):
             fill(volume / "filler")
             with started(volume / "data") as broker:
                 assert "40 logs" in broker.printed
