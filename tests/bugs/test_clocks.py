@@ -21,7 +21,7 @@ from tests.support.group_wire import (
     form_group,
     subscription,
 )
-from tests.support.wire import Room, batches_of, fetch_request, open_room
+from tests.support.wire import WireBroker, batches_of, fetch_request, open_broker
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 STEPS = [-HOUR_MS, DAY_MS]
@@ -29,14 +29,14 @@ MEMBERS = 100
 
 
 @asynccontextmanager
-async def room_with_clock(**settings: str) -> AsyncIterator[tuple[Room, ManualClock]]:
+async def room_with_clock(**settings: str) -> AsyncIterator[tuple[WireBroker, ManualClock]]:
     clock = ManualClock(START_WALL_MS)
     with tempfile.TemporaryDirectory() as directory:
-        async with open_room({**GROUP_SETTINGS, "log.dirs": directory, **settings}, clock=clock) as room:
+        async with open_broker({**GROUP_SETTINGS, "log.dirs": directory, **settings}, clock=clock) as room:
             yield room, clock
 
 
-def set_clock(room: Room, clock: ManualClock, step_ms: int) -> None:
+def set_clock(room: WireBroker, clock: ManualClock, step_ms: int) -> None:
     """Set the wall clock, and let a second pass in which the broker could take note of it."""
     clock.set_wall_ms(clock.wall_ms() + step_ms)
     room.running.advance(1)

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.protocol.messages import alter_configs, create_topics, describe_configs
 from ottla.protocol.messages import incremental_alter_configs as incremental
-from tests.support.wire import Room, on_broker, open_room
+from tests.support.wire import WireBroker, on_broker, open_broker
 
 UNKNOWN_TOPIC_OR_PARTITION = 3
 INVALID_CONFIG = 40
@@ -35,7 +35,7 @@ BAD = [
 
 
 async def set_incrementally(
-    room: Room, *changes: tuple[str, int, str | None], resource: tuple[int, str] = (TOPIC, "t")
+    room: WireBroker, *changes: tuple[str, int, str | None], resource: tuple[int, str] = (TOPIC, "t")
 ) -> tuple[int, str]:
     """Alter one resource; returns code and message."""
     configs = [incremental.AlterableConfig(name=n, config_operation=o, value=v) for n, o, v in changes]
@@ -45,7 +45,7 @@ async def set_incrementally(
     return result.error_code, result.error_message or ""
 
 
-async def replace(room: Room, *configs: tuple[str, str | None]) -> tuple[int, str]:
+async def replace(room: WireBroker, *configs: tuple[str, str | None]) -> tuple[int, str]:
     """AlterConfigs, which replaces all settings of the topic."""
     rows = [alter_configs.AlterableConfig(name=name, value=value) for name, value in configs]
     resource = alter_configs.AlterConfigsResource(resource_type=TOPIC, resource_name="t", configs=rows)
@@ -54,7 +54,7 @@ async def replace(room: Room, *configs: tuple[str, str | None]) -> tuple[int, st
     return result.error_code, result.error_message or ""
 
 
-async def create_with(room: Room, *configs: tuple[str, str | None]) -> tuple[int, str]:
+async def create_with(room: WireBroker, *configs: tuple[str, str | None]) -> tuple[int, str]:
     rows = [create_topics.CreatableTopicConfig(name=name, value=value) for name, value in configs]
     topic = create_topics.CreatableTopic(name="new", num_partitions=1, replication_factor=1, configs=rows)
     answer = await room.ask(create_topics.CreateTopicsRequest(topics=[topic]), 7)
@@ -63,7 +63,7 @@ async def create_with(room: Room, *configs: tuple[str, str | None]) -> tuple[int
 
 
 async def describe(
-    room: Room, resource: tuple[int, str] = (TOPIC, "t"), keys: Sequence[str] | None = None
+    room: WireBroker, resource: tuple[int, str] = (TOPIC, "t"), keys: Sequence[str] | None = None
 ) -> describe_configs.DescribeConfigsResult:
     wanted = describe_configs.DescribeConfigsResource(
         resource_type=resource[0],
@@ -75,7 +75,7 @@ async def describe(
     return row
 
 
-async def stored(room: Room) -> dict[str, str | None]:
+async def stored(room: WireBroker) -> dict[str, str | None]:
     """What the topic itself sets."""
     row = await describe(room)
     return {config.name: config.value for config in row.configs if config.config_source == DYNAMIC_TOPIC}
@@ -83,7 +83,7 @@ async def stored(room: Room) -> dict[str, str | None]:
 
 @pytest.mark.parametrize(("name", "value"), BAD)
 @on_broker()
-async def test_a_bad_setting_is_named_and_changes_nothing(room: Room, name: str, value: str | None) -> None:
+async def test_a_bad_setting_is_named_and_changes_nothing(room: WireBroker, name: str, value: str | None) -> None:
     """KAFKA-13863 apache/kafka#12109 "Prevent null config value when create topic", KAFKA-9695,
     redpanda-data/redpanda#3081, KAFKA-7781, KAFKA-6637 "Avoid divide by zero error with segment.ms set to zero",
     KAFKA-13899 apache/kafka#12162 "Use INVALID_CONFIG error code consistently"."""
@@ -107,7 +107,7 @@ def test_lists_and_repeated_keys_never_stop_a_start(tmp_path: Path) -> None:
     settings = {"log.dirs": str(tmp_path)}
 
     async def step(number: int) -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             if number == 0:
                 await room.create("t")
                 twice = [("flush.ms", SET, "5"), ("flush.ms", SET, "6")]
@@ -135,7 +135,7 @@ def test_lists_and_repeated_keys_never_stop_a_start(tmp_path: Path) -> None:
 
 
 @on_broker()
-async def test_a_resource_that_is_named_twice_is_refused(room: Room) -> None:
+async def test_a_resource_that_is_named_twice_is_refused(room: WireBroker) -> None:
     """KAFKA-7466 apache/kafka#6247."""
     await room.create("t")
     configs = [incremental.AlterableConfig(name="flush.ms", config_operation=SET, value="5")]
@@ -147,7 +147,7 @@ async def test_a_resource_that_is_named_twice_is_refused(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_value_that_equals_the_default_is_still_the_topics_own(room: Room) -> None:
+async def test_a_value_that_equals_the_default_is_still_the_topics_own(room: WireBroker) -> None:
     """redpanda "fix config source for cleanup policy" and "revert broken fix for cleanup.policy", nisshi-io/nisshi#495,
     #496: everything reported as the topic's, or nothing."""
     await room.create("t")
@@ -161,7 +161,7 @@ async def test_a_value_that_equals_the_default_is_still_the_topics_own(room: Roo
 
 
 @on_broker()
-async def test_exactly_the_asked_keys_are_described(room: Room) -> None:
+async def test_exactly_the_asked_keys_are_described(room: WireBroker) -> None:
     """KAFKA-12235 "describeConfigs does not work on 2+ config keys", KAFKA-10220 (null keys), KAFKA-6778."""
     await room.create("t")
 
@@ -177,7 +177,7 @@ async def test_exactly_the_asked_keys_are_described(room: Room) -> None:
 
 
 @on_broker()
-async def test_resources_that_do_not_exist_are_told(room: Room) -> None:
+async def test_resources_that_do_not_exist_are_told(room: WireBroker) -> None:
     """KAFKA-6778, redpanda (panic on resources that are no topics)."""
     codes = {
         resource: (await describe(room, resource)).error_code

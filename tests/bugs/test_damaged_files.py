@@ -21,7 +21,7 @@ from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from tests.storage.harness import make_batch, make_manager
 from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
-from tests.support.wire import Room, batches_of, open_room, room_at
+from tests.support.wire import WireBroker, batches_of, broker_at, open_broker
 
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000
 BATCHES: Final = 24
@@ -33,7 +33,7 @@ CLEAN: Final = ".kafka_cleanshutdown"
 KINDS: Final = ("index", "timeindex", "txnindex", "snapshot")
 
 
-async def fill(room: Room) -> None:
+async def fill(room: WireBroker) -> None:
     """Four segments with idempotent batches, each with a transaction that was aborted in it."""
     await room.create("t", configs=CONFIGS)
     log = room.running.broker.partition("t", 0)._log
@@ -50,7 +50,7 @@ async def fill(room: Room) -> None:
             log.begin_append(where, bytearray(end), leader_epoch=0, origin=AppendOrigin.COORDINATOR)
 
 
-async def answers(room: Room) -> dict[str, Any]:
+async def answers(room: WireBroker) -> dict[str, Any]:
     """What readers are told at every offset, for every time, and what producers that come back are."""
     start, end = await room.bounds("t")
     told: dict[str, Any] = {"bounds": (start, end), "fetch": [], "times": []}
@@ -74,7 +74,7 @@ def left(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, Any]
     directory = tmp_path_factory.mktemp("left") / "data"
 
     async def scenario() -> dict[str, Any]:
-        async with open_room({**SETTINGS, "log.dirs": str(directory)}) as room:
+        async with open_broker({**SETTINGS, "log.dirs": str(directory)}) as room:
             await fill(room)
             return await answers(room)
 
@@ -133,7 +133,7 @@ def test_indexes_and_snapshots_are_made_again(
         (data / "recovery-point-offset-checkpoint").unlink()
 
     async def scenario() -> None:
-        async with open_room({**SETTINGS, "log.dirs": str(data)}) as room:
+        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
             assert await answers(room) == left[1]
 
     asyncio.run(scenario())
@@ -176,12 +176,12 @@ def test_a_torn_end_is_cut_though_the_stop_before_was_clean(tmp_path: Path) -> N
     data = tmp_path / "data"
 
     async def write(address: str) -> None:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             await room.create("t")
             await room.append("t", b"0", b"1")
 
     async def read() -> None:
-        async with open_room({**SETTINGS, "log.dirs": str(data)}) as room:
+        async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
             assert await room.read_all("t") == [(0, b"0"), (1, b"1")]
             assert await room.append("t", b"2") == 2
 
@@ -225,7 +225,7 @@ def test_no_small_file_costs_a_topic_in_silence(left: tuple[Path, dict[str, Any]
             path.write_bytes(path.read_bytes()[: path.stat().st_size // 2 if damage == "half" else 0])
 
         async def scenario(data: Path) -> None:
-            async with open_room({**SETTINGS, "log.dirs": str(data)}) as room:
+            async with open_broker({**SETTINGS, "log.dirs": str(data)}) as room:
                 assert await room.bounds("t") == left[1]["bounds"], data
                 assert len(await room.read_all("t")) == BATCHES + 2 * BATCHES // PER_SEGMENT
 

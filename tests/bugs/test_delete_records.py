@@ -7,7 +7,7 @@ from pathlib import Path
 
 from ottla.model import EARLIEST_TIMESTAMP
 from tests.support.batches import batch
-from tests.support.wire import Room, on_broker, open_room, produce_request
+from tests.support.wire import WireBroker, on_broker, open_broker, produce_request
 
 OFFSET_OUT_OF_RANGE = 1
 POLICY_VIOLATION = 44
@@ -18,13 +18,13 @@ def test_deleted_records_stay_deleted(tmp_path: Path) -> None:
     offsets are off by one after log eviction", KAFKA-9133 apache/kafka#7662, KAFKA-7400."""
     settings = {"log.dirs": str(tmp_path)}
 
-    async def check_start(room: Room, start: int) -> None:
+    async def check_start(room: WireBroker, start: int) -> None:
         assert (await room.fetch("t", start - 1)).error_code == OFFSET_OUT_OF_RANGE
         assert (await room.list_offset("t", EARLIEST_TIMESTAMP)).offset == start
         assert [offset for offset, _ in await room.read_all("t", start=start)] == list(range(start, 50))
 
     async def main() -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.create("t")
             for number in range(5):
                 await room.append("t", *[b"%d" % n for n in range(number * 10, number * 10 + 10)])
@@ -33,11 +33,11 @@ def test_deleted_records_stay_deleted(tmp_path: Path) -> None:
             assert (await room.delete_records("t", 51))[0] == OFFSET_OUT_OF_RANGE
             assert (await room.delete_records("t", -5))[0] == OFFSET_OUT_OF_RANGE
             await check_start(room, 25)
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await check_start(room, 25)
             assert await room.delete_records("t", -1) == (0, 50)
             assert await room.bounds("t") == (50, 50)
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             assert await room.bounds("t") == (50, 50)
             assert await room.append("t", b"next") == 50
 
@@ -45,7 +45,7 @@ def test_deleted_records_stay_deleted(tmp_path: Path) -> None:
 
 
 @on_broker()
-async def test_a_compacted_topic_is_not_trimmed_by_offset(room: Room) -> None:
+async def test_a_compacted_topic_is_not_trimmed_by_offset(room: WireBroker) -> None:
     """KAFKA-7400, KAFKA-9133: a cleaner that died at a start within a segment; Kafka refuses since KIP-107."""
     await room.create("compact", configs={"cleanup.policy": "compact"})
     await room.create("both", configs={"cleanup.policy": "compact,delete"})
@@ -58,11 +58,11 @@ async def test_a_compacted_topic_is_not_trimmed_by_offset(room: Room) -> None:
 
 
 @on_broker({"log.segment.bytes": str(1 << 20)})
-async def test_no_offset_is_given_twice_while_a_log_is_trimmed(room: Room) -> None:
+async def test_no_offset_is_given_twice_while_a_log_is_trimmed(room: WireBroker) -> None:
     """redpanda "s/log: fixed race condition between appends and prefix truncation": the same offset for two batches, or
     an end that goes back."""
     await room.create("t", configs={"segment.bytes": str(1 << 20)})
-    trimming = Room(room.address, await room.connect())
+    trimming = WireBroker(room.address, await room.connect())
     is_over = False
     starts: list[int] = []
 

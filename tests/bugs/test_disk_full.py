@@ -22,7 +22,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.faults import Faults, FaultyFileSystem
 from tests.support.batches import batch
 from tests.support.small_disk import SmallDisk
-from tests.support.wire import ACKS_ALL, Room, room_at
+from tests.support.wire import ACKS_ALL, WireBroker, broker_at
 
 FULL = KafkaStorageError.code
 NEEDS_ROOM = {"append", "create", "write", "make_directory"}
@@ -52,14 +52,14 @@ class Disk:
 @asynccontextmanager
 async def broker_on(
     disk: Disk | SmallDisk, directory: Path, policy: str, **settings: str
-) -> AsyncIterator[tuple[Server, Room]]:
+) -> AsyncIterator[tuple[Server, WireBroker]]:
     properties = {"log.dirs": str(directory), "listeners": "PLAINTEXT://127.0.0.1:0", "ottla.flush.policy": policy}
     properties |= {key.replace("_", "."): value for key, value in settings.items()}
     files = disk.files if isinstance(disk, Disk) else disk
     server = Server(BrokerConfig.from_properties(properties), filesystem=files)
     await server.start()
     try:
-        async with room_at(server.address) as room:
+        async with broker_at(server.address) as room:
             yield server, room
     finally:
         await server.stop()
@@ -177,7 +177,7 @@ def test_a_small_file_without_room_does_not_end_a_log(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-async def delete_topics(room: Room, *names: str) -> list[int]:
+async def delete_topics(room: WireBroker, *names: str) -> list[int]:
     """Delete topics one by one; returns the error codes."""
     codes = []
     for name in names:
@@ -186,12 +186,12 @@ async def delete_topics(room: Room, *names: str) -> list[int]:
     return codes
 
 
-async def usable_bytes(room: Room) -> int:
+async def usable_bytes(room: WireBroker) -> int:
     answer = await room.ask(DescribeLogDirsRequest(topics=[]), 4)
     return int(answer.results[0].usable_bytes)
 
 
-async def produce_until_full(room: Room, topic: str, acks: int) -> list[tuple[int, bytes]]:
+async def produce_until_full(room: WireBroker, topic: str, acks: int) -> list[tuple[int, bytes]]:
     """Return offsets and values of what was acknowledged."""
     told: list[tuple[int, bytes]] = []
     while True:

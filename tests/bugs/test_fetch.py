@@ -23,7 +23,7 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
 from ottla.records.batch import split_batches
 from ottla.records.compression import Codec
 from tests.support.batches import batch
-from tests.support.wire import Room, batches_of, fetch_request, on_broker, open_room, produce_request
+from tests.support.wire import WireBroker, batches_of, fetch_request, on_broker, open_broker, produce_request
 
 OFFSET_OUT_OF_RANGE = 1
 UNKNOWN_TOPIC_OR_PARTITION = 3
@@ -43,7 +43,7 @@ def sizes(answer: FetchResponse) -> dict[int, int]:
 
 
 @on_broker()
-async def test_the_limit_of_an_answer_counts_all_partitions(room: Room) -> None:
+async def test_the_limit_of_an_answer_counts_all_partitions(room: WireBroker) -> None:
     """redpanda-data/redpanda#3420 "kafka: limit bytes in many-partition fetch", "apply max bytes limit when reading
     batches from cache"; franz-go "fix missing reset of `nbytes` variable while fetching": two hundred times the
     limit, or always nothing for the later partitions."""
@@ -61,7 +61,7 @@ async def test_the_limit_of_an_answer_counts_all_partitions(room: Room) -> None:
 
 
 @on_broker()
-async def test_no_partition_of_a_session_starves(room: Room) -> None:
+async def test_no_partition_of_a_session_starves(room: WireBroker) -> None:
     """redpanda "fixed starvation bug in handling fetch session partition" (KIP-227): where the budget is one batch, the
     first partition had it every time."""
     await room.create("t", partitions=3)
@@ -82,7 +82,7 @@ async def test_no_partition_of_a_session_starves(room: Room) -> None:
 
 
 @on_broker()
-async def test_offsets_outside_the_log_are_told(room: Room) -> None:
+async def test_offsets_outside_the_log_are_told(room: WireBroker) -> None:
     """redpanda-data/redpanda#4181 "validate fetch offset against high watermark", #8869 (empty partitions), "fixed
     validating fetch offset": success beyond the end, or an error on an empty partition."""
     await room.create("t")
@@ -101,7 +101,7 @@ async def test_offsets_outside_the_log_are_told(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_long_poll_ends_with_the_first_record(room: Room) -> None:
+async def test_a_long_poll_ends_with_the_first_record(room: WireBroker) -> None:
     """nisshi-io/nisshi#672, #674 "propagate max_wait on fetch", KAFKA-13767: an empty answer at once, or the whole
     wait."""
     await room.create("t", partitions=2)
@@ -117,7 +117,7 @@ async def test_a_long_poll_ends_with_the_first_record(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_long_poll_ends_in_time_with_what_there_is(room: Room) -> None:
+async def test_a_long_poll_ends_in_time_with_what_there_is(room: WireBroker) -> None:
     """nisshi-io/nisshi#672, KAFKA-13767: ten bytes where a gigabyte was wanted come after the wait, and come."""
     await room.create("t")
     await room.append("t", b"little")
@@ -129,7 +129,7 @@ async def test_a_long_poll_ends_in_time_with_what_there_is(room: Room) -> None:
 
 
 @on_broker()
-async def test_an_error_is_not_waited_with(room: Room) -> None:
+async def test_an_error_is_not_waited_with(room: WireBroker) -> None:
     """KAFKA-13767 (fetch waited although it could return). Partitions that are not there are told beside the others."""
     await room.create("t", partitions=2)
     begin = time.monotonic()
@@ -146,7 +146,7 @@ async def test_an_error_is_not_waited_with(room: Room) -> None:
 
 
 @on_broker()
-async def test_idle_readers_cost_nothing_while_they_wait(room: Room) -> None:
+async def test_idle_readers_cost_nothing_while_they_wait(room: WireBroker) -> None:
     """KAFKA-13767, nisshi-io/nisshi#672: two hundred idle consumers kept a core busy."""
     await room.create("t")
     readers = [await room.connect() for _ in range(100)]
@@ -162,7 +162,7 @@ async def test_idle_readers_cost_nothing_while_they_wait(room: Room) -> None:
 
 @pytest.mark.parametrize("codec", [Codec.NONE, Codec.GZIP])
 @on_broker()
-async def test_a_batch_comes_whole_from_any_of_its_offsets(room: Room, codec: Codec) -> None:
+async def test_a_batch_comes_whole_from_any_of_its_offsets(room: WireBroker, codec: Codec) -> None:
     """KAFKA-5360 "Down-converted uncompressed batches should respect fetch offset", nisshi "header_fetch.sql used the
     requested fetch offset for the first record": wrong deltas, or the headers of another record."""
     await room.create("t")
@@ -175,7 +175,7 @@ async def test_a_batch_comes_whole_from_any_of_its_offsets(room: Room, codec: Co
 
 
 async def incremental(
-    room: Room, session: tuple[int, int], *, forget: dict[str, list[int]] | None = None
+    room: WireBroker, session: tuple[int, int], *, forget: dict[str, list[int]] | None = None
 ) -> FetchResponse:
     request = fetch_request({}, session=session)
     request.forgotten_topics_data = [ForgottenTopic(topic=t, partitions=p) for t, p in (forget or {}).items()]
@@ -184,7 +184,7 @@ async def incremental(
 
 
 @on_broker()
-async def test_a_session_tells_only_news(room: Room) -> None:
+async def test_a_session_tells_only_news(room: WireBroker) -> None:
     """redpanda-data/redpanda#1123 "fixed incorrect handling of empty incremental fetch requests", KAFKA-17102
     "FetchRequest#forgottenTopics would return incorrect data"."""
     await room.create("t", partitions=3)
@@ -203,7 +203,7 @@ async def test_a_session_tells_only_news(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_session_is_strict_about_its_epoch(room: Room) -> None:
+async def test_a_session_is_strict_about_its_epoch(room: WireBroker) -> None:
     """redpanda-data/redpanda#1123 and KIP-227: a skipped epoch means that an answer was lost."""
     await room.create("t")
     full = await room.ask(fetch_request({"t": {0: 0}}, session=(0, 0)), 12)
@@ -219,7 +219,7 @@ async def test_a_session_is_strict_about_its_epoch(room: Room) -> None:
 
 
 @on_broker({"max.incremental.fetch.session.cache.slots": "1"})
-async def test_a_session_in_use_keeps_its_slot(room: Room) -> None:
+async def test_a_session_in_use_keeps_its_slot(room: WireBroker) -> None:
     """KAFKA-9137 "Fix incorrect FetchSessionCache eviction logic": two clients put each other out all the time."""
     await room.create("t")
     first = await room.ask(fetch_request({"t": {0: 0}}, session=(0, 0)), 12)
@@ -232,7 +232,7 @@ async def test_a_session_in_use_keeps_its_slot(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_topic_that_comes_back_is_not_read_on_in_a_session(room: Room) -> None:
+async def test_a_topic_that_comes_back_is_not_read_on_in_a_session(room: WireBroker) -> None:
     """KAFKA-17102 and its kind: a session by name must not go on in the topic that took the name's place, nor fall over
     a topic that is gone."""
     await room.create("t")
@@ -243,13 +243,13 @@ async def test_a_topic_that_comes_back_is_not_read_on_in_a_session(room: Room) -
     assert gone.partitions[0].error_code == UNKNOWN_TOPIC_OR_PARTITION
 
 
-async def delete_topic(room: Room, name: str) -> None:
+async def delete_topic(room: WireBroker, name: str) -> None:
     answer = await room.ask(DeleteTopicsRequest(topic_names=[name], timeout_ms=5000), 5)
     assert answer.responses[0].error_code == 0
 
 
 async def end_of_epoch(
-    room: Room, epoch: int, *, current: int = -1, replica_id: int = -1, version: int = 4
+    room: WireBroker, epoch: int, *, current: int = -1, replica_id: int = -1, version: int = 4
 ) -> EpochEndOffset:
     rows = [OffsetForLeaderPartition(partition=0, current_leader_epoch=current, leader_epoch=epoch)]
     request = OffsetForLeaderEpochRequest(
@@ -267,10 +267,10 @@ def test_leader_epochs_are_checked_where_they_are_told(tmp_path: Path) -> None:
 
     async def main() -> None:
         settings = {"log.dirs": str(tmp_path)}
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.create("t")
             await room.append("t", b"a", b"b", b"c")
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.append("t", b"d")
             (last,) = batches_of(await room.fetch("t", 3))
             now = last.partition_leader_epoch
@@ -301,7 +301,7 @@ def test_a_segment_that_cannot_be_read_is_an_error_in_every_version(tmp_path: Pa
 
     async def main() -> None:
         settings = {"log.dirs": str(tmp_path)}
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             topic_id = await room.create("t")
             await room.create("healthy")
             await room.append("t", b"v")
@@ -309,7 +309,7 @@ def test_a_segment_that_cannot_be_read_is_an_error_in_every_version(tmp_path: Pa
         segment = tmp_path / "t-0" / f"{0:020d}.log"
         segment.unlink()
         segment.mkdir()
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             for version in range(4, 19):
                 request = fetch_request({"t": {0: 0}})
                 request.topics[0].topic_id = topic_id
@@ -324,7 +324,7 @@ def test_a_segment_that_cannot_be_read_is_an_error_in_every_version(tmp_path: Pa
 
 
 @on_broker()
-async def test_a_reader_that_does_not_read_costs_a_bounded_buffer(room: Room) -> None:
+async def test_a_reader_that_does_not_read_costs_a_bounded_buffer(room: WireBroker) -> None:
     """KAFKA-7639 and its kind, from the other side: answers that nobody takes must not pile up in memory."""
     await room.create("t", partitions=16)
     for number in range(16):
@@ -348,7 +348,7 @@ async def test_a_reader_that_does_not_read_costs_a_bounded_buffer(room: Room) ->
 
 
 @on_broker()
-async def test_a_topic_is_named_once_however_often_it_is_asked(room: Room) -> None:
+async def test_a_topic_is_named_once_however_often_it_is_asked(room: WireBroker) -> None:
     """redpanda "kafka/s: Remove duplicate responses - offset_fetch" and its kind, for a fetch that names a partition
     twice: the last one counts."""
     await room.create("t")

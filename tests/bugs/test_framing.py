@@ -19,7 +19,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.schema import Message
 from tests.support.batches import batch
-from tests.support.wire import Peer, Room, fetch_request, frame, on_broker, produce_request, read_answer, sized
+from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_answer, sized
 
 UNSUPPORTED_VERSION = 35
 INVALID_REQUEST = 42
@@ -42,7 +42,7 @@ async def is_served(peer: Peer) -> bool:
 
 
 @on_broker()
-async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(room: Room) -> None:
+async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(room: WireBroker) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", IBM/sarama#3337, franz-go "kfake: fix
     ApiVersions handling for unknown (high) versions": the connection was closed, or the error could not be read."""
     room.peer.write(asked(ApiKey.API_VERSIONS, 127, b"\x05test\x021\x00", is_flexible=True))
@@ -58,7 +58,7 @@ async def test_a_newer_api_versions_is_answered_in_the_layout_of_version_0(room:
 
 @pytest.mark.parametrize("version", [3, 4])
 @on_broker()
-async def test_the_header_of_an_api_versions_answer_has_no_tags(room: Room, version: int) -> None:
+async def test_the_header_of_an_api_versions_answer_has_no_tags(room: WireBroker, version: int) -> None:
     """KIP-511; redpanda "kafka: fix api_versions_response for flex versions", ydb-platform/ydb#50358: one byte of tags
     after the correlation id shifts all that follows."""
     room.peer.send(ApiVersionsRequest(client_software_name="test", client_software_version="1"), version)
@@ -70,7 +70,7 @@ async def test_the_header_of_an_api_versions_answer_has_no_tags(room: Room, vers
 
 @pytest.mark.parametrize("client_id", [None, "", "ä" * 300])
 @on_broker()
-async def test_a_client_needs_no_name(room: Room, client_id: str | None) -> None:
+async def test_a_client_needs_no_name(room: WireBroker, client_id: str | None) -> None:
     """redpanda-data/redpanda#6570 "Bugfix for flex reqs w/ no clientid failed", KAFKA-3088, KAFKA-13385: a null or
     empty client id hid the tags behind it, and the whole request was misread."""
     for version in range(14):
@@ -95,7 +95,7 @@ async def test_a_client_needs_no_name(room: Room, client_id: str | None) -> None
     ],
 )
 @on_broker()
-async def test_names_of_client_software_are_checked(room: Room, name: str, version: str, code: int) -> None:
+async def test_names_of_client_software_are_checked(room: WireBroker, name: str, version: str, code: int) -> None:
     """franz-go "kfake: validate ApiVersions client software name and version": a broker that takes anything hides the
     bugs of clients."""
     request = ApiVersionsRequest(client_software_name=name, client_software_version=version)
@@ -125,7 +125,7 @@ LIES = {
 
 @pytest.mark.parametrize("lie", list(LIES))
 @on_broker()
-async def test_a_claimed_length_costs_nothing(room: Room, lie: str) -> None:
+async def test_a_claimed_length_costs_nothing(room: WireBroker, lie: str) -> None:
     """KAFKA-14063 apache/kafka#12399, KAFKA-2878, envoyproxy/envoy#45859, ydb-platform/ydb#50358: memory was allocated
     from a length that nothing stood behind."""
     assert await is_served(room.peer)
@@ -158,7 +158,7 @@ NOT_FRAMES = {
 
 @pytest.mark.parametrize("name", list(NOT_FRAMES))
 @on_broker()
-async def test_what_is_no_frame_ends_the_connection_at_once(room: Room, name: str) -> None:
+async def test_what_is_no_frame_ends_the_connection_at_once(room: WireBroker, name: str) -> None:
     """KAFKA-5062 apache/kafka#3359 "Kafka brokers can accept malformed requests which allocate gigabytes of memory"."""
     tracemalloc.start()
     try:
@@ -175,7 +175,7 @@ async def test_what_is_no_frame_ends_the_connection_at_once(room: Room, name: st
 
 
 @on_broker()
-async def test_an_announced_frame_takes_memory_as_it_comes(room: Room) -> None:
+async def test_an_announced_frame_takes_memory_as_it_comes(room: WireBroker) -> None:
     """apache/kafka#3558, CVE-2022-34917: forty frames of 90 MiB that drip in took the memory of whole ones."""
     assert await is_served(room.peer)
     tracemalloc.start()
@@ -203,7 +203,7 @@ UNKNOWN = {
 
 @pytest.mark.parametrize("name", list(UNKNOWN))
 @on_broker()
-async def test_what_is_not_served_ends_that_connection_only(room: Room, name: str) -> None:
+async def test_what_is_not_served_ends_that_connection_only(room: WireBroker, name: str) -> None:
     """KAFKA-3088, redpanda "Introduce malformed_header_exception": a worker died, or an answer was made up."""
     await room.create("t")
     stranger = await room.connect()
@@ -215,7 +215,7 @@ async def test_what_is_not_served_ends_that_connection_only(room: Room, name: st
 
 
 @on_broker()
-async def test_old_versions_that_clients_open_with_are_served(room: Room) -> None:
+async def test_old_versions_that_clients_open_with_are_served(room: WireBroker) -> None:
     """aio-libs/aiokafka#1085, kafka-python-ng#208, ydb-platform/ydb#50358: Metadata 0 and 1 were refused, and clients
     reported that there are no brokers; librdkafka derives codecs from the versions of Produce."""
     for version in (0, 1):
@@ -228,7 +228,7 @@ async def test_old_versions_that_clients_open_with_are_served(room: Room) -> Non
 
 
 @on_broker()
-async def test_every_announced_version_is_served(room: Room) -> None:
+async def test_every_announced_version_is_served(room: WireBroker) -> None:
     """redpanda-data/redpanda#4473, twmb/franz-go#1312, streamnative/kop#180: an announced version was answered in the
     layout of another. Produce below 3 is announced for librdkafka's sake and, as in Kafka, not served."""
     answer = await room.ask(ApiVersionsRequest(), 0)
@@ -261,7 +261,7 @@ def minimal_request(request: type[Message]) -> Message:
 
 
 @on_broker()
-async def test_every_partition_is_answered_once_and_in_order(room: Room) -> None:
+async def test_every_partition_is_answered_once_and_in_order(room: WireBroker) -> None:
     """redpanda "kafka/s: Remove duplicate responses - offset_fetch": six entries for three partitions."""
     await room.create("t", partitions=3)
     order = [2, 0, 1]
@@ -298,7 +298,7 @@ async def test_every_partition_is_answered_once_and_in_order(room: Room) -> None
 
 @pytest.mark.parametrize("partition", [-1, -2, -(2**31), 1, 2**31 - 1])
 @on_broker()
-async def test_partitions_that_do_not_exist_are_unknown(room: Room, partition: int) -> None:
+async def test_partitions_that_do_not_exist_are_unknown(room: WireBroker, partition: int) -> None:
     """redpanda "kafka/test: add test for fetching from negative partition_ids", KAFKA-7572: a crash; in Python the last
     partition would answer to -1."""
     await room.create("t")
@@ -313,7 +313,7 @@ async def test_partitions_that_do_not_exist_are_unknown(room: Room, partition: i
 
 
 @on_broker()
-async def test_produce_without_acks_is_silent_and_holds_nothing_up(room: Room) -> None:
+async def test_produce_without_acks_is_silent_and_holds_nothing_up(room: WireBroker) -> None:
     """franz-go "kfake: do not wedge a connection's later responses after an acks=0 produce", KAFKA-6261."""
     await room.create("t")
     await room.append("t", b"first")
@@ -329,7 +329,7 @@ async def test_produce_without_acks_is_silent_and_holds_nothing_up(room: Room) -
 
 
 @on_broker({"auto.create.topics.enable": "false"})
-async def test_an_error_without_acks_is_told_by_hanging_up(room: Room) -> None:
+async def test_an_error_without_acks_is_told_by_hanging_up(room: WireBroker) -> None:
     """KAFKA-6261 and its kind: a producer with acks=0 would never learn that its topic is gone."""
     peer = await room.connect()
     peer.send(produce_request({"missing": {0: batch(b"v")}}, acks=0), 12)
@@ -339,7 +339,7 @@ async def test_an_error_without_acks_is_told_by_hanging_up(room: Room) -> None:
 
 
 @on_broker()
-async def test_answers_to_many_produces_at_once_come_in_order(room: Room) -> None:
+async def test_answers_to_many_produces_at_once_come_in_order(room: WireBroker) -> None:
     """KAFKA-7639 apache/kafka#5920 "Read one request at a time from socket to avoid OOM": five hundred requests of 1 MB
     were buffered. They are taken one after another, and memory stays within a few of them."""
     await room.create("t", configs={"max.message.bytes": str(2 * MIB), "retention.bytes": str(64 * MIB)})
@@ -369,7 +369,7 @@ async def test_answers_to_many_produces_at_once_come_in_order(room: Room) -> Non
 
 
 @on_broker()
-async def test_a_topic_named_by_id_alone_is_found(room: Room) -> None:
+async def test_a_topic_named_by_id_alone_is_found(room: WireBroker) -> None:
     """twmb/franz-go#1312 and its kind: an API by topic id is of no use where Metadata cannot tell ids."""
     topic_id = await room.create("t")
     answer = await room.ask(MetadataRequest(topics=[MetadataRequestTopic(name=None, topic_id=topic_id)]), 12)

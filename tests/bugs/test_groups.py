@@ -43,7 +43,7 @@ from tests.support.group_wire import (
     subscription,
     sync_all,
 )
-from tests.support.wire import SECONDS, Room, on_broker, open_room
+from tests.support.wire import SECONDS, WireBroker, on_broker, open_broker
 
 UNKNOWN_TOPIC_OR_PARTITION = 3
 NOT_COORDINATOR = 16
@@ -60,17 +60,17 @@ on_groups = on_broker(GROUP_SETTINGS, clock=ManualClock)
 
 
 @asynccontextmanager
-async def room_in(directory: Path, **settings: str) -> AsyncIterator[Room]:
+async def room_in(directory: Path, **settings: str) -> AsyncIterator[WireBroker]:
     """A broker on a directory, with its coordinator."""
     named = {name.replace("__", "."): value for name, value in settings.items()}
-    async with open_room(
+    async with open_broker(
         {**GROUP_SETTINGS, "log.dirs": str(directory), **named}, clock=ManualClock(START_WALL_MS)
     ) as room:
         await find_coordinator(room)
         yield room
 
 
-async def beat_for(room: Room, seconds: int, *members: Member) -> None:
+async def beat_for(room: WireBroker, seconds: int, *members: Member) -> None:
     """Let time pass while these members report every second."""
     for _ in range(seconds):
         room.running.advance(1)
@@ -79,7 +79,7 @@ async def beat_for(room: Room, seconds: int, *members: Member) -> None:
 
 
 @on_groups
-async def test_clients_that_give_up_joining_leave_no_members_behind(room: Room) -> None:
+async def test_clients_that_give_up_joining_leave_no_members_behind(room: WireBroker) -> None:
     """KAFKA-7610 "Proactively timeout new group members if rebalance is delayed", KAFKA-9232."""
     await find_coordinator(room)
     stays = await Member.connect(room, session_timeout_ms=60_000)
@@ -99,7 +99,7 @@ async def test_clients_that_give_up_joining_leave_no_members_behind(room: Room) 
 
 
 @on_groups
-async def test_ids_that_are_never_used_do_not_hold_up_a_group(room: Room) -> None:
+async def test_ids_that_are_never_used_do_not_hold_up_a_group(room: WireBroker) -> None:
     """KAFKA-7610 with KIP-394: two hundred clients ask for an id and go."""
     await find_coordinator(room)
     for _ in range(200):
@@ -115,7 +115,7 @@ async def test_ids_that_are_never_used_do_not_hold_up_a_group(room: Room) -> Non
 
 
 @on_groups
-async def test_a_second_member_makes_one_rebalance(room: Room) -> None:
+async def test_a_second_member_makes_one_rebalance(room: WireBroker) -> None:
     """nisshi-io/nisshi#625/#626 "Consumer group rebalance fails with UNKNOWN_MEMBER_ID when second consumer joins"."""
     await find_coordinator(room)
     first, second = [await Member.connect(room) for _ in range(2)]
@@ -132,7 +132,7 @@ async def test_a_second_member_makes_one_rebalance(room: Room) -> None:
 
 
 @on_groups
-async def test_a_rebalance_ends_though_members_are_dead(room: Room) -> None:
+async def test_a_rebalance_ends_though_members_are_dead(room: WireBroker) -> None:
     """redpanda-data/redpanda#3300 "observed stuck consumer group", KAFKA-7909 "Ensure timely rebalance completion
     after pending members rejoin or fail", franz-go "classic group compliance fixes" (pending sync timeout): one never
     rejoins, one joins and never syncs, one never uses the id that it got."""
@@ -164,7 +164,7 @@ async def test_a_rebalance_ends_though_members_are_dead(room: Room) -> None:
 
 
 @on_groups
-async def test_the_protocol_is_one_that_all_members_speak(room: Room) -> None:
+async def test_the_protocol_is_one_that_all_members_speak(room: WireBroker) -> None:
     """franz-go "kfake: classic group compliance fixes"."""
     await find_coordinator(room)
     first = await Member.connect(room, protocols=[("x", b"1"), ("y", b"1")])
@@ -180,7 +180,7 @@ async def test_the_protocol_is_one_that_all_members_speak(room: Room) -> None:
 
 
 @on_groups
-async def test_a_static_member_is_one_process_at_a_time(room: Room) -> None:
+async def test_a_static_member_is_one_process_at_a_time(room: WireBroker) -> None:
     """KAFKA-8500 "Static member rejoin should always update member.id", KAFKA-9801."""
     await room.create("t")
     await find_coordinator(room)
@@ -242,7 +242,7 @@ def test_static_members_outlive_a_restart(tmp_path: Path, ends: str) -> None:
 
 
 @on_groups
-async def test_commits_are_checked(room: Room) -> None:
+async def test_commits_are_checked(room: WireBroker) -> None:
     """franz-go "kfake: validate OffsetCommit partitions exist" and "support committing to non-existing groups",
     KAFKA-6773 "Allow offset commit/fetch/describe/delete with empty groupId"."""
     await room.create("t")
@@ -285,7 +285,7 @@ async def test_commits_are_checked(room: Room) -> None:
 
 
 @on_broker(GROUP_SETTINGS)
-async def test_a_missing_coordinator_is_told_where_old_clients_look(room: Room) -> None:
+async def test_a_missing_coordinator_is_told_where_old_clients_look(room: WireBroker) -> None:
     """KAFKA-19246 "OffsetFetch API does not return group level errors correctly with version 1",
     dpkp/kafka-python#2428 (consumers reset to the earliest offset because of it)."""
     asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
@@ -305,7 +305,7 @@ async def test_a_missing_coordinator_is_told_where_old_clients_look(room: Room) 
     {**GROUP_SETTINGS, "offsets.retention.minutes": "1", "offsets.retention.check.interval.ms": "1000"},
     clock=ManualClock,
 )
-async def test_offsets_are_kept_for_their_time(room: Room) -> None:
+async def test_offsets_are_kept_for_their_time(room: WireBroker) -> None:
     """nisshi-io/nisshi#447/#448 "Fix negative retention time in OffsetCommitRequest", KAFKA-4682/KAFKA-7403,
     KAFKA-13636 "offsets are deleted for unstable groups"."""
     await room.create("t")
@@ -340,14 +340,14 @@ def test_offsets_do_not_expire_early_because_of_a_restart(tmp_path: Path) -> Non
     }
 
     async def commit_and_stop() -> None:
-        async with open_room(settings, clock=clock) as room:
+        async with open_broker(settings, clock=clock) as room:
             await room.create("t")
             await find_coordinator(room)
             assert await commit(room.peer, "g", "t", 0, 1) == 0
             room.running.advance(30)
 
     async def look() -> None:
-        async with open_room(settings, clock=clock) as room:
+        async with open_broker(settings, clock=clock) as room:
             await beat_for(room, 28)
             assert await committed(room.peer, "g", "t") == 1
             await beat_for(room, 3)
@@ -357,13 +357,13 @@ def test_offsets_do_not_expire_early_because_of_a_restart(tmp_path: Path) -> Non
     asyncio.run(look())
 
 
-async def delete_group(room: Room, group_id: str = "g") -> int:
+async def delete_group(room: WireBroker, group_id: str = "g") -> int:
     answer = await room.ask(DeleteGroupsRequest(groups_names=[group_id]), 2)
     code: int = answer.results[0].error_code
     return code
 
 
-async def delete_offset(room: Room, topic: str, group_id: str = "g") -> int:
+async def delete_offset(room: WireBroker, topic: str, group_id: str = "g") -> int:
     partitions = [OffsetDeleteRequestPartition(partition_index=0)]
     request = OffsetDeleteRequest(
         group_id=group_id, topics=[OffsetDeleteRequestTopic(name=topic, partitions=partitions)]
@@ -373,7 +373,7 @@ async def delete_offset(room: Room, topic: str, group_id: str = "g") -> int:
     return code
 
 
-async def listed(room: Room) -> set[str]:
+async def listed(room: WireBroker) -> set[str]:
     return {row.group_id for row in (await room.ask(ListGroupsRequest(), 5)).groups}
 
 
@@ -415,7 +415,7 @@ def test_deleted_groups_and_offsets_stay_deleted(tmp_path: Path, ends: str) -> N
 
 
 @on_groups
-async def test_a_group_that_is_not_there_is_dead(room: Room) -> None:
+async def test_a_group_that_is_not_there_is_dead(room: WireBroker) -> None:
     """redpanda-data/redpanda#4900 (expected Dead), KAFKA-3158, KIP-1043 (an error from v6 on)."""
     await room.create("t")
     await find_coordinator(room)
@@ -431,7 +431,7 @@ async def test_a_group_that_is_not_there_is_dead(room: Room) -> None:
     assert (await room.ask(ListGroupsRequest(states_filter=["Dead"]), 5)).groups == []
 
 
-async def delete_topic(room: Room, name: str) -> None:
+async def delete_topic(room: WireBroker, name: str) -> None:
     answer = await room.ask(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=5000), 6)
     assert answer.responses[0].error_code == 0
 
@@ -441,7 +441,7 @@ def test_offsets_of_a_deleted_topic_do_not_come_back_with_its_name(tmp_path: Pat
     """KAFKA-2000 "Delete topic should also delete consumer offsets", twmb/franz-go#1426 (old offsets applied to a
     recreated topic)."""
 
-    async def delete_and_create(room: Room) -> None:
+    async def delete_and_create(room: WireBroker) -> None:
         await room.create("t")
         member = await Member.connect(room, group_id="live")
         await form_group(room, member)
@@ -449,10 +449,10 @@ def test_offsets_of_a_deleted_topic_do_not_come_back_with_its_name(tmp_path: Pat
         await delete_topic(room, "t")
         await room.create("t")
 
-    async def look(room: Room) -> None:
+    async def look(room: WireBroker) -> None:
         assert [await committed(room.peer, group_id, "t") for group_id in ("live", "empty")] == [-1, -1]
 
-    async def run(*steps: Callable[[Room], object]) -> None:
+    async def run(*steps: Callable[[WireBroker], object]) -> None:
         async with room_in(tmp_path) as room:
             for step in steps:
                 await step(room)  # type: ignore[misc]

@@ -10,7 +10,7 @@ import pytest
 from ottla.records.batch import RecordBatch, split_batches, stamp
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
-from tests.support.wire import batches_of, open_room
+from tests.support.wire import batches_of, open_broker
 
 COUNT = 12
 PER_BATCH = 3
@@ -57,7 +57,7 @@ def test_readers_get_past_holes(tmp_path: Path, kept: set[int], emptied: int | N
     settings = {"log.dirs": str(tmp_path)}
 
     async def write() -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.create("t", configs={"cleanup.policy": "compact"})
             for number in range(COUNT):
                 values = [b"%d" % (number * PER_BATCH + place) for place in range(PER_BATCH)]
@@ -65,7 +65,7 @@ def test_readers_get_past_holes(tmp_path: Path, kept: set[int], emptied: int | N
 
     async def read() -> None:
         there = sorted(kept | ({emptied} if emptied is not None else set()))
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             _, end = await room.bounds("t")
             assert end == (there[-1] + 1) * PER_BATCH
             for offset in range(end):

@@ -21,7 +21,7 @@ from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.support.batches import batch
 from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordinator, form_group
-from tests.support.wire import Peer, Room, fetch_request, open_room
+from tests.support.wire import Peer, WireBroker, fetch_request, open_broker
 
 ROUNDS = {"topics": 100, "many topics at once": 50, "groups": 300, "clients": 1_000, "producers": 1_000}
 AT_ONCE = 20
@@ -39,7 +39,7 @@ SETTINGS = {
 }
 
 
-async def pass_time(room: Room, seconds: int = 5) -> None:
+async def pass_time(room: WireBroker, seconds: int = 5) -> None:
     """Let time pass; what the broker does about it on threads is done when it answers a few times."""
     room.running.advance(seconds)
     for _ in range(3):
@@ -62,7 +62,7 @@ def open_files() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-async def topic_comes_and_goes(room: Room, number: int) -> None:
+async def topic_comes_and_goes(room: WireBroker, number: int) -> None:
     name = f"t{number}"
     await room.create(name, partitions=2, configs={"retention.ms": "1000000"})
     await room.append(name, b"v", producer=(number, 0, 0), timestamps=[room.wall_ms()])
@@ -74,7 +74,7 @@ async def topic_comes_and_goes(room: Room, number: int) -> None:
     await pass_time(room)
 
 
-async def topics_come_and_go_at_once(room: Room, number: int) -> None:
+async def topics_come_and_go_at_once(room: WireBroker, number: int) -> None:
     names = [f"t{number}-{one}" for one in range(AT_ONCE)]
     wanted = [CreatableTopic(name=name, num_partitions=1, replication_factor=1) for name in names]
     created = await room.ask(CreateTopicsRequest(topics=wanted, timeout_ms=1000), 7)
@@ -85,7 +85,7 @@ async def topics_come_and_go_at_once(room: Room, number: int) -> None:
     await pass_time(room)
 
 
-async def group_comes_and_goes(room: Room, number: int) -> None:
+async def group_comes_and_goes(room: WireBroker, number: int) -> None:
     member = await Member.connect(room, group_id=f"g{number}")
     await form_group(room, member)
     assert await member.leave() == 0
@@ -95,7 +95,7 @@ async def group_comes_and_goes(room: Room, number: int) -> None:
     await pass_time(room)
 
 
-async def client_comes_and_goes(room: Room, number: int) -> None:
+async def client_comes_and_goes(room: WireBroker, number: int) -> None:
     peer = await Peer.connect(room.address)
     await peer.ask(MetadataRequest(topics=[]), 12, client_id=f"client-{number}")
     await peer.ask(GetTelemetrySubscriptionsRequest(client_instance_id=number.to_bytes(16, "big")), 0)
@@ -106,14 +106,14 @@ async def client_comes_and_goes(room: Room, number: int) -> None:
     await peer.close()
 
 
-async def producer_comes_and_goes(room: Room, number: int) -> None:
+async def producer_comes_and_goes(room: WireBroker, number: int) -> None:
     """It writes once and is never seen again; a day later nobody remembers it."""
     row = await room.produce("stays", batch(b"v", producer=(number, 0, 0), timestamps=[room.wall_ms()]))
     assert row.error_code == 0
     await pass_time(room, 100)
 
 
-COMINGS_AND_GOINGS: dict[str, Callable[[Room, int], Awaitable[None]]] = {
+COMINGS_AND_GOINGS: dict[str, Callable[[WireBroker, int], Awaitable[None]]] = {
     "topics": topic_comes_and_goes,
     "many topics at once": topics_come_and_go_at_once,
     "groups": group_comes_and_goes,
@@ -132,7 +132,7 @@ def test_what_is_gone_leaves_nothing_in_memory(tmp_path: Path, monkeypatch: pyte
     settings = {**SETTINGS, "log.dirs": str(tmp_path), "producer.id.expiration.ms": "3000"}
 
     async def scenario() -> None:
-        async with open_room(settings, clock=ManualClock(START_WALL_MS)) as room:
+        async with open_broker(settings, clock=ManualClock(START_WALL_MS)) as room:
             await room.create("stays")
             await find_coordinator(room)
             for number in range(20):

@@ -9,14 +9,14 @@ import pytest
 
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP
 from ottla.records.compression import Codec
-from tests.support.wire import Room, on_broker, open_room
+from tests.support.wire import WireBroker, on_broker, open_broker
 
 UNSUPPORTED_VERSION = 35
 EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -4, -5, -6
 BASE_MS = 1_700_000_000_000
 
 
-async def at(room: Room, timestamp: int, topic: str = "t") -> tuple[int, int]:
+async def at(room: WireBroker, timestamp: int, topic: str = "t") -> tuple[int, int]:
     """Offset and timestamp of the first record at or after a time, both -1 when there is none."""
     row = await room.list_offset(topic, timestamp)
     assert row.error_code == 0
@@ -26,7 +26,7 @@ async def at(room: Room, timestamp: int, topic: str = "t") -> tuple[int, int]:
 @pytest.mark.parametrize("is_one_batch", [False, True])
 @pytest.mark.parametrize("codec", list(Codec))
 @on_broker()
-async def test_the_first_record_at_or_after_a_time_is_found(room: Room, is_one_batch: bool, codec: Codec) -> None:
+async def test_the_first_record_at_or_after_a_time_is_found(room: WireBroker, is_one_batch: bool, codec: Codec) -> None:
     """streamnative/kop#334 "[BUG] ListOffset return wrong value", nisshi-io/nisshi#484, #485 "list offset by
     timestamp", redpanda-data/redpanda#6604, #6606, #6658 "do not try to timequery into compressed batches": the last
     record before the time, the batch's start, or the next batch."""
@@ -44,7 +44,7 @@ async def test_the_first_record_at_or_after_a_time_is_found(room: Room, is_one_b
 
 
 @on_broker()
-async def test_nothing_found_is_no_offset_and_no_error(room: Room) -> None:
+async def test_nothing_found_is_no_offset_and_no_error(room: WireBroker) -> None:
     """redpanda-data/redpanda#4308 "Align KIP-79; Redpanda shouldn't return negative value when retention expires",
     #4322 "ListOffsets returns -1 if no offset found", #19951 (empty topics): the end with a timestamp of -1, at which
     the Java client throws."""
@@ -60,7 +60,7 @@ async def test_nothing_found_is_no_offset_and_no_error(room: Room) -> None:
 
 
 @on_broker()
-async def test_times_out_of_order_are_found_in_order_of_offsets(room: Room) -> None:
+async def test_times_out_of_order_are_found_in_order_of_offsets(room: WireBroker) -> None:
     """redpanda-data/redpanda#6604 "fix CreateTime handling in timestamp seek, max offset handling in timequery": the
     first record by offset whose time is late enough, wherever later ones go back in time."""
     await room.create("t")
@@ -78,12 +78,12 @@ def test_the_record_with_the_largest_time_is_found_and_forgotten_with_its_log(tm
 
     async def main() -> None:
         settings = {"log.dirs": str(tmp_path)}
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.create("t")
             await room.append("t", b"a", b"b", b"c", timestamps=[10, 30, 20], codec=codec)
             await room.append("t", b"d", timestamps=[25])
             assert await at(room, MAX_TIMESTAMP) == (1, 30)
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             assert await at(room, MAX_TIMESTAMP) == (1, 30)
             await room.append("t", b"e", timestamps=[30])
             assert await at(room, MAX_TIMESTAMP) == (1, 30), "of equal ones the first"
@@ -96,7 +96,7 @@ def test_the_record_with_the_largest_time_is_found_and_forgotten_with_its_log(tm
 
 
 @on_broker()
-async def test_the_largest_time_of_what_was_trimmed_is_not_told(room: Room) -> None:
+async def test_the_largest_time_of_what_was_trimmed_is_not_told(room: WireBroker) -> None:
     """franz-go "fix trimLeft panic when maxTimestampBatchIdx becomes stale", KAFKA-16310: an offset below the log's
     start sends a consumer out of range."""
     await room.create("t")
@@ -109,7 +109,7 @@ async def test_the_largest_time_of_what_was_trimmed_is_not_told(room: Room) -> N
 
 
 @on_broker()
-async def test_a_time_before_the_logs_start_is_its_start(room: Room) -> None:
+async def test_a_time_before_the_logs_start_is_its_start(room: WireBroker) -> None:
     """redpanda-data/redpanda#18599 "Backport timequery bugfixes" (#18097, #18112): the offset of a record that is
     deleted, and endless out-of-range after it."""
     await room.create("t")
@@ -123,7 +123,7 @@ async def test_a_time_before_the_logs_start_is_its_start(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_time_before_the_start_is_found_across_segments(room: Room) -> None:
+async def test_a_time_before_the_start_is_found_across_segments(room: WireBroker) -> None:
     """redpanda-data/redpanda#18599 at the edge of a segment."""
     await room.create("t", configs={"segment.bytes": str(1 << 20)})
     for number in range(5):
@@ -148,7 +148,7 @@ async def test_a_time_before_the_start_is_found_across_segments(room: Room) -> N
 )
 @on_broker()
 async def test_special_times_need_their_version(
-    room: Room, timestamp: int, version: int, code: int, offset: int
+    room: WireBroker, timestamp: int, version: int, code: int, offset: int
 ) -> None:
     """KAFKA-17331 apache/kafka#16873 "Throw unsupported version exception if the server does NOT support
     EarliestLocalSpec and LatestTieredSpec": taken for an ordinary time, answered with 0."""
@@ -161,7 +161,7 @@ async def test_special_times_need_their_version(
 
 @pytest.mark.parametrize("version", range(1, 12))
 @on_broker()
-async def test_every_version_means_the_same(room: Room, version: int) -> None:
+async def test_every_version_means_the_same(room: WireBroker, version: int) -> None:
     """redpanda-data/redpanda#4473 "Redpanda doesn't support ListOffset v0": announced, and answered with another
     meaning."""
     await room.create("t")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ottla.protocol.messages.describe_log_dirs import DescribableLogDirTopic, DescribeLogDirsRequest
-from tests.support.wire import Room, on_broker
+from tests.support.wire import WireBroker, on_broker
 
 MANY = 300
 VOLUME_FROM_VERSION = 4
@@ -24,7 +24,7 @@ def bytes_of(directory: Path) -> int:
 
 @pytest.mark.parametrize("version", range(1, 6))
 @on_broker({"log.segment.bytes": str(MIB)})
-async def test_sizes_are_those_of_the_files(room: Room, version: int) -> None:
+async def test_sizes_are_those_of_the_files(room: WireBroker, version: int) -> None:
     """dpkp/kafka-python#2881 "Fix describe_log_dirs", KAFKA-5584 "Fix integer overflow in Log.size"."""
     await room.create("t", partitions=2)
     for _ in range(3):
@@ -47,7 +47,7 @@ async def test_sizes_are_those_of_the_files(room: Room, version: int) -> None:
 
 
 @on_broker()
-async def test_all_of_many_partitions_are_described_at_little_cost(room: Room) -> None:
+async def test_all_of_many_partitions_are_described_at_little_cost(room: WireBroker) -> None:
     """redpanda-data/redpanda#23292 "Fixed oversized alloc in describe_log_dirs"; null topics mean all of them."""
     await room.create("many", partitions=MANY)
     begin = time.thread_time()

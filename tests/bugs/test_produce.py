@@ -22,7 +22,7 @@ from ottla.records.builder import assemble
 from ottla.records.compression import Codec
 from ottla.testing.clock import ManualClock
 from tests.support.batches import batch
-from tests.support.wire import Room, batches_of, on_broker, produce_request, sign
+from tests.support.wire import WireBroker, batches_of, on_broker, produce_request, sign
 
 CORRUPT_MESSAGE = 2
 MESSAGE_TOO_LARGE = 10
@@ -79,7 +79,7 @@ MALFORMED = {
 @pytest.mark.parametrize("name", list(MALFORMED))
 @pytest.mark.parametrize("codec", [Codec.NONE, Codec.GZIP])
 @on_broker()
-async def test_a_malformed_record_is_refused_as_such(room: Room, name: str, codec: Codec) -> None:
+async def test_a_malformed_record_is_refused_as_such(room: WireBroker, name: str, codec: Codec) -> None:
     """KAFKA-13149 apache/kafka#11080 "Fix NPE when handling malformed record data in produce requests"."""
     payload, count = MALFORMED[name]
     if codec is Codec.GZIP:
@@ -107,7 +107,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("shape", list(SHAPES))
 @on_broker()
-async def test_a_partition_gets_one_batch_of_the_current_format(room: Room, shape: str) -> None:
+async def test_a_partition_gets_one_batch_of_the_current_format(room: WireBroker, shape: str) -> None:
     """KAFKA-7549 apache/kafka#5925 "Old ProduceRequest with zstd compression does not return error to client"; a first
     batch that is stored while the second is dropped is of the same kind."""
     records, version, code = SHAPES[shape]
@@ -120,7 +120,7 @@ async def test_a_partition_gets_one_batch_of_the_current_format(room: Room, shap
 
 @pytest.mark.parametrize("at", [16, 17, 21, HEADER_BYTES, HEADER_BYTES + 5])
 @on_broker()
-async def test_a_changed_bit_is_found(room: Room, at: int) -> None:
+async def test_a_changed_bit_is_found(room: WireBroker, at: int) -> None:
     """redpanda "Fix for legacy incorrect crc calc", KAFKA-4776: stored, and answered with success."""
     records = bytearray(batch(b"some value"))
     records[at] ^= 1
@@ -133,7 +133,7 @@ async def test_a_changed_bit_is_found(room: Room, at: int) -> None:
 
 @pytest.mark.parametrize("codec", range(1, 8))
 @on_broker()
-async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(room: Room, codec: int) -> None:
+async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(room: WireBroker, codec: int) -> None:
     """KAFKA-4776 "graceful handling for improperly formed compressed message sets", apache/kafka#1344 (KAFKA-3160)."""
     await room.create("t")
     for payload in (b"", b"\x00", bytes(range(256)), batch(b"v")[HEADER_BYTES:]):
@@ -144,7 +144,7 @@ async def test_a_payload_that_is_not_compressed_as_it_says_is_refused(room: Room
 
 
 @on_broker()
-async def test_a_bomb_neither_grows_nor_stops_the_broker(room: Room) -> None:
+async def test_a_bomb_neither_grows_nor_stops_the_broker(room: WireBroker) -> None:
     """twmb/franz-go#1348, which names decompression bombs among hostile inputs: one batch of 900 KB that inflates to a
     gigabyte froze the event loop and took the memory."""
     engine = zlib.compressobj(9, wbits=31)
@@ -167,7 +167,7 @@ async def test_a_bomb_neither_grows_nor_stops_the_broker(room: Room) -> None:
 
 @pytest.mark.parametrize("is_transactional", [False, True])
 @on_broker()
-async def test_clients_cannot_write_markers(room: Room, is_transactional: bool) -> None:
+async def test_clients_cannot_write_markers(room: WireBroker, is_transactional: bool) -> None:
     """franz-go "kfake: transaction compliance fixes": a forged commit was taken."""
     marker = batch(
         b"\x00\x00\x00\x00\x00\x00",
@@ -188,7 +188,7 @@ async def test_clients_cannot_write_markers(room: Room, is_transactional: bool) 
 
 
 @on_broker()
-async def test_a_recent_batch_sent_again_is_not_stored_again(room: Room) -> None:
+async def test_a_recent_batch_sent_again_is_not_stored_again(room: WireBroker) -> None:
     """AutoMQ/automq#437 "idempotent message duplicated", KAFKA-5793 "Tighten up the semantics of the
     OutOfOrderSequenceException"."""
     await room.create("t")
@@ -206,7 +206,7 @@ async def test_a_recent_batch_sent_again_is_not_stored_again(room: Room) -> None
 
 
 @on_broker()
-async def test_a_retry_is_known_by_its_whole_range(room: Room) -> None:
+async def test_a_retry_is_known_by_its_whole_range(room: WireBroker) -> None:
     """A sibling of AutoMQ/automq#437: a batch that begins like a stored one and ends elsewhere is no repeat of it."""
     await room.create("t")
     await room.append("t", b"0", b"1", b"2", producer=(7, 0, 0))
@@ -218,7 +218,7 @@ async def test_a_retry_is_known_by_its_whole_range(room: Room) -> None:
 
 
 @on_broker()
-async def test_sequences_go_on_at_0_after_the_largest(room: Room) -> None:
+async def test_sequences_go_on_at_0_after_the_largest(room: WireBroker) -> None:
     """A sibling of KAFKA-5793: a producer that wrote 2^31 records is not out of order."""
     await room.create("t")
     await room.append("t", b"a", b"b", producer=(7, 0, 2**31 - 3))
@@ -230,7 +230,7 @@ async def test_sequences_go_on_at_0_after_the_largest(room: Room) -> None:
 
 
 @on_broker()
-async def test_epochs_are_fenced_with_codes_that_a_producer_knows(room: Room) -> None:
+async def test_epochs_are_fenced_with_codes_that_a_producer_knows(room: WireBroker) -> None:
     """franz-go "kfake: fix produce epoch validation error codes", redpanda "Add invalid_producer_epoch error": leader
     epoch errors made clients try again until their time was over."""
     await room.create("t")
@@ -245,7 +245,7 @@ async def test_epochs_are_fenced_with_codes_that_a_producer_knows(room: Room) ->
 
 @pytest.mark.parametrize("expires", [False, True])
 @on_broker({"producer.id.expiration.ms": "1000", "producer.id.expiration.check.interval.ms": "100"}, clock=ManualClock)
-async def test_a_producer_goes_on_after_its_records_were_deleted(room: Room, expires: bool) -> None:
+async def test_a_producer_goes_on_after_its_records_were_deleted(room: WireBroker, expires: bool) -> None:
     """KAFKA-7298 "Raise UnknownProducerIdException if next sequence number is unknown", KIP-360: fatal for a producer
     that did nothing wrong."""
     now = room.wall_ms()
@@ -261,7 +261,7 @@ async def test_a_producer_goes_on_after_its_records_were_deleted(room: Room, exp
 
 
 @on_broker()
-async def test_the_size_limit_counts_the_batch_as_it_came(room: Room) -> None:
+async def test_the_size_limit_counts_the_batch_as_it_came(room: WireBroker) -> None:
     """redpanda "k/produce: validate max batch size", IBM/sarama#2804: off by one, or the inflated size counted, or the
     whole request failed."""
     await room.create("t", partitions=4, configs={"max.message.bytes": "2000"})
@@ -277,7 +277,7 @@ async def test_the_size_limit_counts_the_batch_as_it_came(room: Room) -> None:
 
 
 @on_broker()
-async def test_append_time_is_the_brokers_and_told(room: Room) -> None:
+async def test_append_time_is_the_brokers_and_told(room: WireBroker) -> None:
     """redpanda-data/redpanda#910 "k/produce: fixed assigning log append timestamp"."""
     await room.create("t", configs={"message.timestamp.type": "LogAppendTime"})
     before = room.wall_ms()
@@ -291,7 +291,7 @@ async def test_append_time_is_the_brokers_and_told(room: Room) -> None:
     assert (await room.produce("t", batch(b"d", timestamps=[room.wall_ms()]))).log_append_time_ms == -1
 
 
-async def set_config(room: Room, topic: str, name: str, value: str) -> None:
+async def set_config(room: WireBroker, topic: str, name: str, value: str) -> None:
     setting = AlterableConfig(name=name, config_operation=0, value=value)
     resource = AlterConfigsResource(resource_type=2, resource_name=topic, configs=[setting])
     answer = await room.ask(IncrementalAlterConfigsRequest(resources=[resource]), 1)
@@ -300,7 +300,7 @@ async def set_config(room: Room, topic: str, name: str, value: str) -> None:
 
 @pytest.mark.parametrize("limit", ["after", "before"])
 @on_broker()
-async def test_a_record_out_of_its_time_is_named(room: Room, limit: str) -> None:
+async def test_a_record_out_of_its_time_is_named(room: WireBroker, limit: str) -> None:
     """KAFKA-14991 apache/kafka#14135 (KIP-937), KAFKA-13710 "bring the InvalidTimestampException back for record
     error"."""
     now = room.wall_ms()
@@ -320,7 +320,7 @@ async def test_a_record_out_of_its_time_is_named(room: Room, limit: str) -> None
 
 @pytest.mark.parametrize("codec", list(Codec))
 @on_broker()
-async def test_headers_come_back_as_they_were(room: Room, codec: Codec) -> None:
+async def test_headers_come_back_as_they_were(room: WireBroker, codec: Codec) -> None:
     """KAFKA-8142 apache/kafka#6484 "Fix NPE for nulls in Headers", dpkp/kafka-python#2024: order or nullness lost."""
     headers: tuple[tuple[str, bytes | None], ...] = (("k", None), ("k", b""), ("k", b"v"), ("", b"x"), ("ä", b"y"))
     await room.create("t")
@@ -333,7 +333,7 @@ async def test_headers_come_back_as_they_were(room: Room, codec: Codec) -> None:
 
 @pytest.mark.parametrize("acks", [2, -2, 32767, -32768])
 @on_broker()
-async def test_acks_are_none_one_or_all(room: Room, acks: int) -> None:
+async def test_acks_are_none_one_or_all(room: WireBroker, acks: int) -> None:
     """KAFKA-3946 "Protocol guide should say that Produce request acks can only be 0, 1, or -1"."""
     await room.create("t", partitions=2)
     answer = await room.ask(produce_request({"t": {0: batch(b"v"), 1: batch(b"v")}}, acks=acks), 12)
@@ -344,7 +344,7 @@ async def test_acks_are_none_one_or_all(room: Room, acks: int) -> None:
 
 
 @on_broker()
-async def test_a_refused_partition_does_not_touch_its_neighbours(room: Room) -> None:
+async def test_a_refused_partition_does_not_touch_its_neighbours(room: WireBroker) -> None:
     """A sibling of redpanda "k/produce: validate max batch size": one bad partition failed the whole request."""
     await room.create("t", partitions=5)
     bad = bytearray(batch(b"bad"))
@@ -358,7 +358,7 @@ async def test_a_refused_partition_does_not_touch_its_neighbours(room: Room) -> 
 
 
 @on_broker()
-async def test_producer_ids_are_given_once(room: Room) -> None:
+async def test_producer_ids_are_given_once(room: WireBroker) -> None:
     """franz-go "kfake: fix time-based uniqueness bugs and concurrent map race": the same id for two producers."""
     peers = [await room.connect() for _ in range(20)]
     answers = await asyncio.gather(
@@ -370,7 +370,7 @@ async def test_producer_ids_are_given_once(room: Room) -> None:
 
 
 @on_broker()
-async def test_base_offset_and_leader_epoch_are_the_brokers(room: Room) -> None:
+async def test_base_offset_and_leader_epoch_are_the_brokers(room: WireBroker) -> None:
     """KAFKA-5360 and its kind: what a producer writes into the fields of the broker is not served."""
     await room.create("t")
     await room.append("t", b"first")

@@ -14,7 +14,7 @@ from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.produce import ProduceResponse
 from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
-from tests.support.wire import Room, on_broker, open_room, produce_request, room_at
+from tests.support.wire import WireBroker, broker_at, on_broker, open_broker, produce_request
 
 OUT_OF_ORDER_SEQUENCE = 45
 SMALL_SEGMENTS = {"log.segment.bytes": str(1 << 20)}
@@ -31,7 +31,7 @@ def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: M
     value = bytes(100_000) if settings else b"v"
 
     async def before(count: int) -> None:
-        async with open_room({"log.dirs": str(live), **settings}) as room:
+        async with open_broker({"log.dirs": str(live), **settings}) as room:
             await room.create("t")
             for sequence in range(count):
                 await room.append("t", value, producer=(7, 0, sequence))
@@ -41,7 +41,7 @@ def test_a_retry_after_a_restart_is_known(tmp_path: Path, ends: str, settings: M
             shutil.copytree(live, left)
 
     async def after(count: int) -> None:
-        async with open_room({"log.dirs": str(left), **settings}) as room:
+        async with open_broker({"log.dirs": str(left), **settings}) as room:
             again = await room.produce("t", batch(value, producer=(7, 0, count - 1)))
             assert (again.error_code, again.base_offset) == (0, count - 1)
             gap = await room.produce("t", batch(value, producer=(7, 0, count + 1)))
@@ -64,7 +64,7 @@ def test_whenever_it_is_killed_what_was_acknowledged_is_there_once(tmp_path: Pat
     settings = {"log.dirs": str(live), "ottla.flush.policy": "fsync", **SMALL_SEGMENTS}
 
     async def run() -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             await room.create("t")
             for sequence in range(200):
                 size = dice.choice([10, 1000, 60_000])
@@ -73,7 +73,7 @@ def test_whenever_it_is_killed_what_was_acknowledged_is_there_once(tmp_path: Pat
                     shutil.copytree(live, tmp_path / str(sequence + 1))
 
     async def check(count: int) -> None:
-        async with open_room({"log.dirs": str(tmp_path / str(count)), **SMALL_SEGMENTS}) as room:
+        async with open_broker({"log.dirs": str(tmp_path / str(count)), **SMALL_SEGMENTS}) as room:
             again = await room.produce("t", batch(b"again", producer=(7, 0, count - 1)))
             assert (again.error_code, again.base_offset) == (0, count - 1)
             await room.append("t", b"%d " % count, producer=(7, 0, count))
@@ -94,7 +94,7 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
     async def produce(address: str, end: Callable[[int], None]) -> int:
         """Send twenty requests, end the broker after a few answers; returns the count of answers."""
         answered = 0
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             for sequence in range(first_unknown, first_unknown + 20):
                 room.peer.send(produce_request({"t": {0: batch(b"%d" % sequence, producer=(7, 0, sequence))}}), 12)
             try:
@@ -110,11 +110,11 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
         return answered
 
     async def create(address: str) -> None:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             await room.create("t")
 
     async def read_and_go_on(address: str) -> int:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             values = [int(value or b"") for _, value in await room.read_all("t")]
             assert values == list(range(len(values))), "nothing twice, nothing missing"
             if values:
@@ -136,20 +136,20 @@ def test_a_process_that_ends_within_requests_loses_and_doubles_nothing(tmp_path:
 
 
 @on_broker()
-async def test_a_producer_id_is_never_given_again(room: Room) -> None:
+async def test_a_producer_id_is_never_given_again(room: WireBroker) -> None:
     """KAFKA-9892 and its kind: ids of before a crash belong to producers that are still there."""
     directory = Path(room.running.directory)
     given = [await producer_id(room) for _ in range(3)]
     copy = directory.with_name(directory.name + "-copy")
     shutil.copytree(directory, copy)
     try:
-        async with open_room({"log.dirs": str(copy)}) as other:
+        async with open_broker({"log.dirs": str(copy)}) as other:
             assert await producer_id(other) not in given
     finally:
         shutil.rmtree(copy)
 
 
-async def producer_id(room: Room) -> int:
+async def producer_id(room: WireBroker) -> int:
     answer = await room.ask(InitProducerIdRequest(transactional_id=None, transaction_timeout_ms=1000), 4)
     assert answer.error_code == 0
     number: int = answer.producer_id

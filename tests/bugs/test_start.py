@@ -10,7 +10,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.support.ports import find_free_port
 from tests.support.process import KILL, SECONDS, command, refused, started
-from tests.support.wire import open_room, room_at
+from tests.support.wire import broker_at, open_broker
 
 
 def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> None:
@@ -19,7 +19,7 @@ def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> Non
     seconds."""
 
     async def use(address: str, name: str) -> None:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             await room.create(name)
             assert await room.append(name, b"v") == 0
             assert await room.read_all(name) == [(0, b"v")]
@@ -40,7 +40,7 @@ def test_a_port_that_answers_serves(tmp_path: Path) -> None:
         async def use_first_connection() -> None:
             while True:
                 try:
-                    async with room_at(address) as room:
+                    async with broker_at(address) as room:
                         await room.create("first")
                         assert await room.append("first", b"v") == 0
                     return
@@ -48,7 +48,7 @@ def test_a_port_that_answers_serves(tmp_path: Path) -> None:
                     await asyncio.sleep(0)
 
         using = asyncio.ensure_future(use_first_connection())
-        async with open_room({"listeners": f"PLAINTEXT://{address}", "log.dirs": str(tmp_path)}):
+        async with open_broker({"listeners": f"PLAINTEXT://{address}", "log.dirs": str(tmp_path)}):
             await asyncio.wait_for(using, SECONDS)
 
     asyncio.run(main())

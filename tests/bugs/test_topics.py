@@ -25,7 +25,7 @@ from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTop
 from ottla.protocol.messages.describe_topic_partitions import DescribeTopicPartitionsRequest, TopicRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponseTopic
 from tests.support.batches import batch
-from tests.support.wire import Room, fetch_request, on_broker, open_room, produce_request
+from tests.support.wire import WireBroker, fetch_request, on_broker, open_broker, produce_request
 
 UNKNOWN_TOPIC_OR_PARTITION = 3
 INVALID_TOPIC = 17
@@ -37,7 +37,7 @@ INVALID_REQUEST = 42
 KAFKA_STORAGE_ERROR = 56
 
 
-async def create(room: Room, *topics: CreatableTopic, validate_only: bool = False) -> CreateTopicsResponse:
+async def create(room: WireBroker, *topics: CreatableTopic, validate_only: bool = False) -> CreateTopicsResponse:
     answer: CreateTopicsResponse = await room.ask(
         CreateTopicsRequest(topics=list(topics), validate_only=validate_only), 7
     )
@@ -51,26 +51,26 @@ def topic(
     return CreatableTopic(name=name, num_partitions=partitions, replication_factor=replicas, assignments=rows)
 
 
-async def metadata(room: Room, name: str, *, may_create: bool = False) -> MetadataResponseTopic:
+async def metadata(room: WireBroker, name: str, *, may_create: bool = False) -> MetadataResponseTopic:
     request = MetadataRequest(topics=[MetadataRequestTopic(name=name)], allow_auto_topic_creation=may_create)
     answer = await room.ask(request, 12)
     row: MetadataResponseTopic = answer.topics[0]
     return row
 
 
-async def all_names(room: Room) -> set[str | None]:
+async def all_names(room: WireBroker) -> set[str | None]:
     answer = await room.ask(MetadataRequest(topics=None), 12)
     return {row.name for row in answer.topics}
 
 
-async def delete(room: Room, name: str) -> int:
+async def delete(room: WireBroker, name: str) -> int:
     answer = await room.ask(DeleteTopicsRequest(topics=[DeleteTopicState(name=name)], timeout_ms=5000), 6)
     code: int = answer.responses[0].error_code
     return code
 
 
 @on_broker()
-async def test_that_a_topic_exists_is_said_first(room: Room) -> None:
+async def test_that_a_topic_exists_is_said_first(room: WireBroker) -> None:
     """KAFKA-8875 apache/kafka#7298 "CreateTopic API should check topic existence before replication factor"."""
     await room.create("t")
     for wrong in (topic("t", 1, 3), topic("t", 0, 1), topic("t", 1, -5)):
@@ -79,7 +79,7 @@ async def test_that_a_topic_exists_is_said_first(room: Room) -> None:
 
 
 @on_broker()
-async def test_validation_alone_creates_nothing_and_tells_what_would_be(room: Room) -> None:
+async def test_validation_alone_creates_nothing_and_tells_what_would_be(room: WireBroker) -> None:
     """redpanda "kafka/create_topics: validate_only improvements"."""
     await room.create("old")
     answer = await create(room, topic("new", 3, 1), topic("old", 3, 1), validate_only=True)
@@ -92,7 +92,7 @@ async def test_validation_alone_creates_nothing_and_tells_what_would_be(room: Ro
 
 
 @on_broker()
-async def test_a_name_that_is_asked_twice_is_refused(room: Room) -> None:
+async def test_a_name_that_is_asked_twice_is_refused(room: WireBroker) -> None:
     """KAFKA-8875 and its kind: the first one created, the second one an error, or the other way round."""
     answer = await create(room, topic("twice"), topic("once"), topic("twice"))
 
@@ -102,7 +102,7 @@ async def test_a_name_that_is_asked_twice_is_refused(room: Room) -> None:
 
 @pytest.mark.parametrize("name", [".", "..", "", "a/b", "a b", "ä", "a\x00b", "x" * 250, "t\n"])
 @on_broker()
-async def test_a_name_that_is_none_is_refused_with_words(room: Room, name: str) -> None:
+async def test_a_name_that_is_none_is_refused_with_words(room: WireBroker, name: str) -> None:
     """KAFKA-3219 "Fix long topic name validation", redpanda "Propagate error message for invalid topic name"."""
     (row,) = (await create(room, topic(name))).topics
 
@@ -113,7 +113,7 @@ async def test_a_name_that_is_none_is_refused_with_words(room: Room, name: str) 
 
 
 @on_broker()
-async def test_names_that_differ_in_dots_and_underscores_collide(room: Room) -> None:
+async def test_names_that_differ_in_dots_and_underscores_collide(room: WireBroker) -> None:
     """KAFKA-13743 (metric names that collide): refused, as in Kafka."""
     assert [row.error_code for row in (await create(room, topic("a.b"))).topics] == [0]
     (row,) = (await create(room, topic("a_b"))).topics
@@ -129,13 +129,13 @@ def test_long_names_and_names_with_dots_leave_nothing_behind(tmp_path: Path) -> 
     settings = {"log.dirs": str(tmp_path)}
 
     async def main() -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             for name in (longest, "x.y", "kept"):
                 await room.create(name)
                 await room.append(name, b"v")
             assert await delete(room, longest) == 0
             assert await delete(room, "x.y") == 0
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             assert await all_names(room) == {"kept"}
             assert await room.read_all("kept") == [(0, b"v")]
             left = {path.name for path in tmp_path.iterdir() if path.is_dir()}
@@ -164,7 +164,7 @@ def test_long_names_and_names_with_dots_leave_nothing_behind(tmp_path: Path) -> 
     ],
 )
 @on_broker()
-async def test_counts_and_assignments_are_checked(room: Room, wanted: CreatableTopic, code: int) -> None:
+async def test_counts_and_assignments_are_checked(room: WireBroker, wanted: CreatableTopic, code: int) -> None:
     """franz-go "kfake: forbid 0-partition topic creations", redpanda-data/redpanda#8824, KAFKA-5091."""
     (row,) = (await create(room, wanted)).topics
 
@@ -173,7 +173,7 @@ async def test_counts_and_assignments_are_checked(room: Room, wanted: CreatableT
 
 
 async def grow(
-    room: Room, count: int, *, validate_only: bool = False, assignments: list[list[int]] | None = None
+    room: WireBroker, count: int, *, validate_only: bool = False, assignments: list[list[int]] | None = None
 ) -> int:
     rows = None if assignments is None else [CreatePartitionsAssignment(broker_ids=ids) for ids in assignments]
     request = CreatePartitionsRequest(
@@ -186,7 +186,7 @@ async def grow(
     return code
 
 
-async def partition_count(room: Room) -> int:
+async def partition_count(room: WireBroker) -> int:
     row = await metadata(room, "t")
     numbers = sorted(partition.partition_index for partition in row.partitions)
     assert numbers == list(range(len(numbers)))
@@ -194,7 +194,7 @@ async def partition_count(room: Room) -> int:
 
 
 @on_broker()
-async def test_partitions_are_added_behind_the_last_one(room: Room) -> None:
+async def test_partitions_are_added_behind_the_last_one(room: WireBroker) -> None:
     """franz-go "kfake: fix bugs in OffsetForLeaderEpoch and CreatePartitions", KAFKA-13861 apache/kafka#12106
     "validateOnly behavior", redpanda "Validate create_partitions partition cnt"."""
     await room.create("t", partitions=2)
@@ -219,7 +219,7 @@ def test_a_deleted_name_is_free_at_once(tmp_path: Path) -> None:
     seen = set[bytes]()
 
     async def rounds(count: int) -> None:
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             other = await room.connect()
             for number in range(count):
                 topic_id = await room.create("t")
@@ -239,7 +239,7 @@ def test_a_deleted_name_is_free_at_once(tmp_path: Path) -> None:
 
 
 @on_broker()
-async def test_a_log_that_is_gone_keeps_no_topic_from_being_deleted(room: Room) -> None:
+async def test_a_log_that_is_gone_keeps_no_topic_from_being_deleted(room: WireBroker) -> None:
     """Somebody removed a partition's directory: what is left of the topic goes, and whoever waits there is told."""
     await room.create("t", partitions=2)
     waiting = await room.connect()
@@ -257,7 +257,7 @@ async def test_a_log_that_is_gone_keeps_no_topic_from_being_deleted(room: Room) 
 
 
 @on_broker()
-async def test_a_log_that_could_not_be_made_is_made_with_its_first_record(room: Room) -> None:
+async def test_a_log_that_could_not_be_made_is_made_with_its_first_record(room: WireBroker) -> None:
     """The disk had no room for it when the topic was created. Until it has, producers are told and may try again."""
     obstacle = Path(room.running.directory) / "t-0"
     obstacle.write_bytes(b"")
@@ -271,7 +271,7 @@ async def test_a_log_that_could_not_be_made_is_made_with_its_first_record(room: 
 
 
 @on_broker()
-async def test_topics_are_deleted_by_id_and_told_by_name(room: Room) -> None:
+async def test_topics_are_deleted_by_id_and_told_by_name(room: WireBroker) -> None:
     """redpanda-data/redpanda#194 and its kind, for KIP-516: unknown ids, both id and name, the same topic twice."""
     topic_id = await room.create("t")
     unknown = bytes(range(1, 17))
@@ -288,7 +288,7 @@ async def test_topics_are_deleted_by_id_and_told_by_name(room: Room) -> None:
 
 
 @on_broker()
-async def test_topics_are_created_when_they_are_asked_for_and_not_before(room: Room) -> None:
+async def test_topics_are_created_when_they_are_asked_for_and_not_before(room: WireBroker) -> None:
     """redpanda-data/redpanda#1256 "Produce to topic fails when topic not exists and auto_create_topics_enabled is
     true", KAFKA-5291 "AdminClient should not trigger auto creation of topics"."""
     assert (await metadata(room, "no")).error_code == UNKNOWN_TOPIC_OR_PARTITION
@@ -306,7 +306,7 @@ async def test_topics_are_created_when_they_are_asked_for_and_not_before(room: R
 
 
 @on_broker({"auto.create.topics.enable": "false"})
-async def test_nothing_is_created_where_that_is_off(room: Room) -> None:
+async def test_nothing_is_created_where_that_is_off(room: WireBroker) -> None:
     """KAFKA-5291, redpanda-data/redpanda#1256."""
     for version in range(14):
         request = MetadataRequest(topics=[MetadataRequestTopic(name="t")], allow_auto_topic_creation=True)
@@ -316,7 +316,7 @@ async def test_nothing_is_created_where_that_is_off(room: Room) -> None:
 
 
 @on_broker()
-async def test_many_clients_may_want_the_same_new_topics(room: Room) -> None:
+async def test_many_clients_may_want_the_same_new_topics(room: WireBroker) -> None:
     """redpanda-data/redpanda#1256: fifty names at once from several clients, each created once."""
     peers = [await room.connect() for _ in range(4)]
     names = [f"t{number}" for number in range(50)]

@@ -13,7 +13,7 @@ from ottla.model import LATEST_TIMESTAMP, AppendOrigin, TopicPartition
 from ottla.protocol.messages.fetch import PartitionData
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from tests.support.batches import batch
-from tests.support.wire import Room, batches_of, on_broker, produce_request
+from tests.support.wire import WireBroker, batches_of, on_broker, produce_request
 
 READ_COMMITTED: Final = 1
 COORDINATOR_EPOCH: Final = 3
@@ -25,7 +25,7 @@ ENDS: Final = (ControlType.COMMIT, ControlType.ABORT)
 class Producers:
     """Producers with transactions on partition 0 of `t`, and what a committed reader is to get in the end."""
 
-    def __init__(self, room: Room) -> None:
+    def __init__(self, room: WireBroker) -> None:
         self._partition = room.running.broker.partition("t", 0)
         self._log = self._partition._log
         self._now_ms = room.wall_ms()
@@ -73,7 +73,7 @@ def values_for_a_committed_reader(row: PartitionData) -> list[bytes]:
 
 
 @on_broker()
-async def test_a_committed_reader_stops_where_a_transaction_is_open(room: Room) -> None:
+async def test_a_committed_reader_stops_where_a_transaction_is_open(room: WireBroker) -> None:
     """nisshi-io/nisshi#689 "read_committed reads the stable offset, not the high watermark", KAFKA-9807."""
     await room.create("t")
     producers = Producers(room)
@@ -100,7 +100,7 @@ async def test_a_committed_reader_stops_where_a_transaction_is_open(room: Room) 
 
 
 @on_broker({"log.index.interval.bytes": "0"})
-async def test_no_aborted_record_is_ever_read(room: Room) -> None:
+async def test_no_aborted_record_is_ever_read(room: WireBroker) -> None:
     """redpanda "txn: fix aborted txs being visible", KAFKA-9807: with many transactions at once, ending either way, a
     reader that starts anywhere gets what was committed and nothing else."""
     dice = random.Random(43)
@@ -123,7 +123,7 @@ async def test_no_aborted_record_is_ever_read(room: Room) -> None:
 
 
 @on_broker()
-async def test_a_plain_batch_does_not_slip_into_a_transaction(room: Room) -> None:
+async def test_a_plain_batch_does_not_slip_into_a_transaction(room: WireBroker) -> None:
     """KAFKA-14916 "Fix code that assumes transactional ID implies all records are transactional", franz-go (rules of
     produce): records of other producers, or without a transaction, in one."""
     await room.create("t", partitions=2)
@@ -145,7 +145,7 @@ async def test_a_plain_batch_does_not_slip_into_a_transaction(room: Room) -> Non
 
 @pytest.mark.parametrize(("kind", "number"), [(ControlType.ABORT, 0), (ControlType.COMMIT, 1)])
 @on_broker()
-async def test_markers_are_laid_out_as_clients_read_them(room: Room, kind: ControlType, number: int) -> None:
+async def test_markers_are_laid_out_as_clients_read_them(room: WireBroker, kind: ControlType, number: int) -> None:
     """redpanda "kafka: fix Sarama control record issue": an empty value, and clients that read one failed."""
     await room.create("t")
     producers = Producers(room)

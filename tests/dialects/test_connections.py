@@ -15,7 +15,7 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.testing.clock import ManualClock
 from tests.support.batches import batch
-from tests.support.wire import Peer, Room, fetch_request, frame, on_broker, produce_request
+from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request
 
 MIB = 1 << 20
 FIRST_ID = 2
@@ -32,7 +32,7 @@ def test_produces_of_one_connection_are_in_progress_together_and_answered_in_ord
     """Many in flight, to several partitions, of several sizes, the last one followed by something else."""
 
     @on_broker({"ottla.flush.policy": policy})
-    async def test(room: Room) -> None:
+    async def test(room: WireBroker) -> None:
         await room.create("t", partitions=3)
         dice = random.Random(3)
         sent: list[int] = []
@@ -57,7 +57,7 @@ def test_produces_wait_for_the_disk_together() -> None:
     """Under fsync the second request is appended while the first one waits: one flush serves both."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
-    async def test(room: Room) -> None:
+    async def test(room: WireBroker) -> None:
         await room.create("t")
         await room.append("t", b"first")
         partition = room.running.broker.partition("t", 0)
@@ -81,7 +81,7 @@ def test_what_waits_between_produces_holds_up_none_of_them() -> None:
     """A produce that is begun when the one before it is acknowledged is acknowledged itself, with nobody else about."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
-    async def test(room: Room) -> None:
+    async def test(room: WireBroker) -> None:
         await room.create("t")
         for number in range(20):
             room.peer.send(produce_request({"t": {0: batch(b"%d" % number)}}), 12)
@@ -98,7 +98,7 @@ def test_acks_1_does_not_wait_for_the_disk_and_keeps_its_turn() -> None:
     """An answer that is ready may not overtake one that waits."""
 
     @on_broker({"ottla.flush.policy": "fsync"})
-    async def test(room: Room) -> None:
+    async def test(room: WireBroker) -> None:
         await room.create("t")
         for number in range(40):
             room.peer.send(produce_request({"t": {0: batch(b"v")}}, acks=1 if number % 2 else -1), 12)
@@ -110,7 +110,7 @@ def test_acks_1_does_not_wait_for_the_disk_and_keeps_its_turn() -> None:
 
 
 @on_broker()
-async def test_a_fetch_that_waits_holds_up_its_own_connection_only(room: Room) -> None:
+async def test_a_fetch_that_waits_holds_up_its_own_connection_only(room: WireBroker) -> None:
     await room.create("t")
     waiting = room.peer.send(fetch_request({"t": {0: 0}}, max_wait_ms=10_000), 12)
     behind = room.peer.send(MetadataRequest(topics=[]), 12)
@@ -123,7 +123,7 @@ async def test_a_fetch_that_waits_holds_up_its_own_connection_only(room: Room) -
 
 
 @on_broker()
-async def test_a_frame_may_come_in_any_pieces(room: Room) -> None:
+async def test_a_frame_may_come_in_any_pieces(room: WireBroker) -> None:
     await room.create("t")
     whole = frame(produce_request({"t": {0: batch(bytes(3000))}}), 12, 1) + frame(MetadataRequest(topics=[]), 12, 2)
     for cuts in ([1], [3, 4], [4, 5], list(range(1, 40)), [100, 3000], [len(whole) - 1]):
@@ -137,7 +137,7 @@ async def test_a_frame_may_come_in_any_pieces(room: Room) -> None:
 
 
 @on_broker()
-async def test_garbage_of_one_connection_disturbs_no_other(room: Room) -> None:
+async def test_garbage_of_one_connection_disturbs_no_other(room: WireBroker) -> None:
     """Random bytes, random frames, cut frames and sudden ends beside two connections that work."""
     await room.create("t")
     dice = random.Random(9)
@@ -176,7 +176,9 @@ async def test_garbage_of_one_connection_disturbs_no_other(room: Room) -> None:
     ids=["said nothing", "one byte", "half a frame"],
 )
 @on_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock)
-async def test_half_open_connections_end_when_their_time_is_over(room: Room, begin: Callable[[Peer], None]) -> None:
+async def test_half_open_connections_end_when_their_time_is_over(
+    room: WireBroker, begin: Callable[[Peer], None]
+) -> None:
     silent = await room.connect()
     begin(silent)
     for _ in range(3):
@@ -190,7 +192,7 @@ async def test_half_open_connections_end_when_their_time_is_over(room: Room, beg
 
 
 @on_broker({"connections.max.idle.ms": "5000"}, clock=ManualClock)
-async def test_a_reader_that_stopped_reading_is_ended_too(room: Room) -> None:
+async def test_a_reader_that_stopped_reading_is_ended_too(room: WireBroker) -> None:
     await room.create("t", partitions=8)
     for number in range(8):
         await room.append("t", bytes(MIB - 1024), partition=number, timestamps=[room.wall_ms()])
@@ -209,7 +211,7 @@ async def test_a_reader_that_stopped_reading_is_ended_too(room: Room) -> None:
 
 
 @on_broker({"max.connections": "3"})
-async def test_max_connections_holds_newcomers_back(room: Room) -> None:
+async def test_max_connections_holds_newcomers_back(room: WireBroker) -> None:
     second, third = await room.connect(), await room.connect()
     assert await is_served(second)
     assert await is_served(third)
@@ -224,7 +226,7 @@ async def test_max_connections_holds_newcomers_back(room: Room) -> None:
 
 
 @on_broker({"max.connections.per.ip": "2"})
-async def test_max_connections_per_ip_refuses_newcomers(room: Room) -> None:
+async def test_max_connections_per_ip_refuses_newcomers(room: WireBroker) -> None:
     second = await room.connect()
     assert await is_served(second)
     third = await room.connect()
@@ -237,7 +239,7 @@ async def test_max_connections_per_ip_refuses_newcomers(room: Room) -> None:
 
 
 @on_broker({"max.connection.creation.rate": "2", "quota.window.num": "2"}, clock=ManualClock)
-async def test_connections_come_no_faster_than_their_rate(room: Room) -> None:
+async def test_connections_come_no_faster_than_their_rate(room: WireBroker) -> None:
     assert await is_served(room.peer)
     newcomers = [await room.connect() for _ in range(6)]
     asked = [newcomer.send(MetadataRequest(topics=[]), 12) for newcomer in newcomers]
@@ -261,7 +263,7 @@ def test_a_connection_that_ends_gives_back_what_it_held(tmp_path: Path) -> None:
     """Sessions, waiting fetches and half-received frames of a thousand connections leave nothing in the listener."""
 
     @on_broker({"log.dirs": str(tmp_path)})
-    async def test(room: Room) -> None:
+    async def test(room: WireBroker) -> None:
         await room.create("t")
         for number in range(200):
             peer = await room.connect()

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.testing.clock import ManualClock
 from tests.support.polling import until
-from tests.support.wire import Peer, Room, on_broker
+from tests.support.wire import Peer, WireBroker, on_broker
 
 MIB = 1 << 20
 SETTINGS = {
@@ -39,7 +39,7 @@ async def test_stalled_requests_are_evicted_at_the_ceiling(room, listener, caplo
 @on_broker(SETTINGS)
 async def test_large_requests_wait_for_memory_instead_of_failing(room):
     await room.create("t")
-    producers = [Room(room.address, await room.connect()) for _ in range(5)]
+    producers = [WireBroker(room.address, await room.connect()) for _ in range(5)]
     offsets = await asyncio.gather(*(producer.append("t", bytes(7 * MIB)) for producer in producers))
     assert sorted(offsets) == list(range(5))
 

@@ -24,7 +24,7 @@ from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.pages import ROOT
 from tests.support.share import ACCEPT, Queue
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 ORDERS = TopicPartition("orders", 0)
 HOUR = 3600
@@ -46,7 +46,7 @@ async def lag(server):
 
 @asynchronous
 async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
-    async with monitored(tmp_path) as server, room_at(server.address) as room:
+    async with monitored(tmp_path) as server, broker_at(server.address) as room:
         worker = await (await Queue.create(room, name="orders")).worker()
         await produce_aged(server, 9, 5, 2)
         await worker.fetch(max_wait_ms=8000)
@@ -56,7 +56,7 @@ async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
 
 @asynchronous
 async def test_share_fetches_count_as_fetched_bytes(tmp_path):
-    async with monitored(tmp_path) as server, room_at(server.address) as room:
+    async with monitored(tmp_path) as server, broker_at(server.address) as room:
         worker = await (await Queue.create(room, name="orders")).worker()
         await produce_aged(server, 0)
         assert await worker.fetch(max_wait_ms=8000) == [(0, 0, 1)]

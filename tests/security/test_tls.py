@@ -41,7 +41,7 @@ from tests.security.support import (
 )
 from tests.support.batches import batch
 from tests.support.polling import until
-from tests.support.wire import Peer, Room, batches_of, fetch_request, frame, on_broker, produce_request
+from tests.support.wire import Peer, WireBroker, batches_of, fetch_request, frame, on_broker, produce_request
 
 ALICE = issue_certificate(CA, "alice")
 KEY = serialization.load_pem_private_key(BROKER.key.encode(), None)
@@ -224,7 +224,7 @@ async def test_an_incomplete_handshake_has_a_deadline(room):
 
 @on_broker(TLS | {"ottla.flush.policy": "fsync"})
 async def test_slow_handshakes_block_neither_the_loop_nor_flushes(room, monkeypatch):
-    established = Room(room.address, await tls_peer(room))
+    established = WireBroker(room.address, await tls_peer(room))
     release, context = threading.Event(), ServerTls.context
     monkeypatch.setattr(ServerTls, "context", lambda self: release.wait(30) and context(self))
     handshakes = asyncio.gather(*(presented_name(room) for _ in range(12)))
@@ -244,7 +244,7 @@ def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
     async def main():
         settings = TLS | {"message.max.bytes": "4000000", "socket.send.buffer.bytes": "65536"}
         async with running_broker(settings) as running:
-            room, producer = Room(running.address, await tls_peer(running)), await tls_peer(running)
+            room, producer = WireBroker(running.address, await tls_peer(running)), await tls_peer(running)
             await room.create("t")
             producer.write(b"".join(frame(produce_request({"t": {0: batch(value)}}, acks=0), 9) for value in values))
             await producer.close()

@@ -45,7 +45,7 @@ from ottla.protocol.messages.sync_group import SyncGroupRequest
 from ottla.protocol.schema import Message
 from ottla.records.batch import split_batches
 from ottla.testing.cluster import running_broker
-from tests.support.wire import Peer, Room
+from tests.support.wire import Peer, WireBroker
 
 LOST: Final = "g1"
 LOST_TOO: Final = "g9"
@@ -120,7 +120,7 @@ async def ask_all(peer: Peer, group_id: str) -> Mapping[str, Any]:
 async def fill(directory: Path) -> None:
     """Have two groups commit, in two partitions."""
     async with running_broker({**SETTINGS, "log.dirs": str(directory)}) as running:
-        room = Room(running.address, await Peer.connect(running.address), running)
+        room = WireBroker(running.address, await Peer.connect(running.address), running)
         await room.create("t")
         await room.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=[LOST]), 4)
         for offset in range(COMMITS):

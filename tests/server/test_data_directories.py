@@ -20,7 +20,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.server import Server, StartError
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.cluster import broker_in_thread
-from tests.storage.harness import TOPIC_ID, TP, Kept, start_manager
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
 from tests.support.batches import writable_batch
 
 OTHER_ID = TopicId(b"\x07" * 16)
@@ -252,7 +252,7 @@ def test_the_life_of_a_topic(tmp_path, caplog, arrangement, moves):
     ARRANGEMENTS[arrangement](tmp_path)
     backup = contents(tmp_path / "backup")
 
-    kept = Kept(tmp_path, properties=properties)
+    kept = LogHarness(tmp_path, properties=properties)
     manager = kept.manager
     manager.create(TP, TOPIC_ID, COMPACTED)
     append(manager, 3)

@@ -44,7 +44,7 @@ from tests.support.abandoned import open_files
 from tests.support.batches import batch
 from tests.support.group_wire import Member, commit, committed, find_coordinator, subscription, sync_all
 from tests.support.process import refused, serving, started
-from tests.support.wire import Room, batches_of, room_at
+from tests.support.wire import WireBroker, batches_of, broker_at
 
 REFUSED = refuse_change().code
 
@@ -63,20 +63,20 @@ def state_of(directory: Path) -> dict[str, tuple[object, ...]]:
 
 
 @asynccontextmanager
-async def served(directories: list[Path], **settings: str) -> AsyncIterator[Room]:
+async def served(directories: list[Path], **settings: str) -> AsyncIterator[WireBroker]:
     properties = {"log.dirs": ",".join(map(str, directories)), "listeners": "PLAINTEXT://127.0.0.1:0", **settings}
     files_before = open_files()
     server = Server(BrokerConfig.from_properties(properties), is_read_only=True)
     await server.start()
     try:
-        async with room_at(server.address) as room:
+        async with broker_at(server.address) as room:
             yield room
     finally:
         await server.stop()
     assert open_files() <= files_before
 
 
-async def read_records(room: Room, topic: str, number: int, position: int) -> list[tuple[int, str | None]]:
+async def read_records(room: WireBroker, topic: str, number: int, position: int) -> list[tuple[int, str | None]]:
     found: list[tuple[int, str | None]] = []
     while True:
         row: PartitionData = await room.fetch(topic, position, partition=number)
@@ -94,7 +94,7 @@ async def read_records(room: Room, topic: str, number: int, position: int) -> li
         position = batches[-1].next_offset
 
 
-async def check_offsets(room: Room, case: str, expected: dict[str, Any]) -> None:
+async def check_offsets(room: WireBroker, case: str, expected: dict[str, Any]) -> None:
     """Earliest and latest offset of every partition, for readers of either isolation."""
     for name, answers in expected["list_offsets"].items():
         topic, _, number = name.rpartition("-")
@@ -106,7 +106,7 @@ async def check_offsets(room: Room, case: str, expected: dict[str, Any]) -> None
             assert asked not in answers or found.offset == answers[asked][0], (name, asked)
 
 
-async def sizes_by_directory(room: Room) -> dict[str, dict[str, int]]:
+async def sizes_by_directory(room: WireBroker) -> dict[str, dict[str, int]]:
     """Bytes of every partition, by the last name of its directory."""
     answer = await room.ask(DescribeLogDirsRequest(topics=None), 4)
     return {
@@ -153,7 +153,7 @@ def test_what_ottla_left_when_it_was_killed_is_served_and_not_changed(tmp_path: 
     with started(tmp_path) as broker:
 
         async def produce() -> None:
-            async with room_at(broker.address) as room:
+            async with broker_at(broker.address) as room:
                 await room.create("t")
                 await room.append("t", b"1", b"2")
 
@@ -341,7 +341,7 @@ def test_members_join_and_read_and_may_not_commit(tmp_path: Path) -> None:
 
 def test_groups_without_a_topic_of_theirs_are_served_from_memory(tmp_path: Path) -> None:
     async def prepare() -> None:
-        async with running_broker({"log.dirs": str(tmp_path)}) as running, room_at(running.address) as room:
+        async with running_broker({"log.dirs": str(tmp_path)}) as running, broker_at(running.address) as room:
             await room.create("t")
             await room.append("t", b"1")
 
@@ -378,7 +378,7 @@ def test_committed_offsets_do_not_expire(tmp_path: Path) -> None:
         for _ in range(10):
             clock.advance(3600)
             server.timers.run_due(clock.monotonic())
-        async with room_at(server.address) as room:
+        async with broker_at(server.address) as room:
             assert await committed(room.peer, GROUP, TOPIC) == 8
         await server.stop()
 
@@ -424,7 +424,7 @@ def test_readers_share_a_directory_that_nobody_writes(tmp_path: Path) -> None:
 def test_the_command_takes_the_node_id_from_the_directory(tmp_path: Path) -> None:
     async def prepare() -> None:
         settings = {"log.dirs": str(tmp_path / "data"), "node.id": "7"}
-        async with running_broker(settings) as running, room_at(running.address) as room:
+        async with running_broker(settings) as running, broker_at(running.address) as room:
             await room.create("t")
             await room.append("t", b"1")
 
@@ -432,7 +432,7 @@ def test_the_command_takes_the_node_id_from_the_directory(tmp_path: Path) -> Non
     before = state_of(tmp_path)
 
     async def read(address: str) -> list[tuple[int, bytes | None]]:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             return await room.read_all("t")
 
     arguments = [sys.executable, "-m", "ottla.cli.main", "serve", "--listen", "127.0.0.1:0"]

@@ -13,7 +13,7 @@ from ottla.storage.tools.verify import verify_partition
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import TOPIC_ID, TP, Kept, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, take_bytes
 from tests.support.batches import writable_batch
 
 
@@ -33,7 +33,7 @@ class SimulatedPartition:
     def start(self):
         self.faults = Faults(Random(0))
         files = FaultyFileSystem(self.disk, self.faults)
-        running = Kept(Path("/data"), filesystem=files, config=self.config, **self._options)
+        running = LogHarness(Path("/data"), filesystem=files, config=self.config, **self._options)
         self.manager, self.advance, self.clock = running.manager, running.advance, running.clock
         self.manager.create(TP, self.topic_id, self.config)
         self.logs = self.manager.for_format(self.config)

@@ -132,7 +132,7 @@ def start_manager(directory: Path, config: LogConfig | None = None, **settings: 
     return manager
 
 
-class Kept:
+class LogHarness:
     """A manager with its housekeeper, on a clock that is moved by hand."""
 
     def __init__(self, directory: Path, **settings: Any) -> None:

@@ -12,7 +12,7 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import TopicId, TopicPartition
-from tests.storage.harness import TOPIC_ID, TP, Kept, make_batch, start_manager, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 200
 HOUR_MS = 3_600_000
@@ -21,13 +21,13 @@ RECOVERY_POINTS = "recovery-point-offset-checkpoint"
 CHECK = {"log.retention.check.interval.ms": "1000"}
 
 
-def keep(directory: Path, config: LogConfig, **settings: str) -> Kept:
-    kept = Kept(directory, properties={**CHECK, **settings})
+def keep(directory: Path, config: LogConfig, **settings: str) -> LogHarness:
+    kept = LogHarness(directory, properties={**CHECK, **settings})
     kept.manager.create(TP, TOPIC_ID, config)
     return kept
 
 
-def fill(kept: Kept, count: int, *, timestamp_ms: int | None = None, value: bytes = bytes(100)) -> None:
+def fill(kept: LogHarness, count: int, *, timestamp_ms: int | None = None, value: bytes = bytes(100)) -> None:
     for _ in range(count):
         stamp = kept.clock.wall_ms() if timestamp_ms is None else timestamp_ms
         kept.manager.begin_append(TP, make_batch(value=value, timestamp_ms=stamp), leader_epoch=0)
@@ -119,7 +119,7 @@ def test_logs_that_nobody_touched_since_the_start_lose_old_segments_too(tmp_path
     kept.offload.run_all()
     kept.manager.close()
 
-    again = Kept(tmp_path, properties={**CHECK, "log.retention.ms": str(HOUR_MS)})
+    again = LogHarness(tmp_path, properties={**CHECK, "log.retention.ms": str(HOUR_MS)})
     again.advance(1)
     assert TP not in again.manager.loader.opened, "nothing has expired, so nothing is opened"
     again.advance(HOUR_MS / 1000)
@@ -247,7 +247,7 @@ def test_stop_ends_the_chores_and_waits_for_what_is_under_way(tmp_path: Path) ->
 
 
 def test_segment_is_over_after_its_time_less_its_share_of_the_jitter(tmp_path: Path) -> None:
-    kept = Kept(tmp_path)
+    kept = LogHarness(tmp_path)
     lives = set()
     for number in range(20):
         partition = TopicPartition("t", number)

@@ -25,7 +25,7 @@ from tests.storage.harness import (
     TOPIC_ID,
     TP,
     FailingFileSystem,
-    Kept,
+    LogHarness,
     ManualOffload,
     make_batch,
     make_manager,
@@ -101,7 +101,7 @@ def test_unknown_partition_is_said_so(tmp_path: Path) -> None:
 
 
 def test_deleted_log_is_gone_at_once_and_its_files_later(tmp_path: Path) -> None:
-    kept = Kept(tmp_path)
+    kept = LogHarness(tmp_path)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=1_000))
     kept.manager.begin_append(TP, make_batch(), leader_epoch=0)
 
@@ -124,7 +124,7 @@ def test_appends_that_wait_fail_when_their_log_is_deleted(tmp_path: Path) -> Non
 
 def test_directories_that_wait_for_removal_go_at_start(tmp_path: Path) -> None:
     (tmp_path / f"t-0.{'0' * 32}-delete").mkdir()
-    Kept(tmp_path).advance(0.1)
+    LogHarness(tmp_path).advance(0.1)
     assert not list(tmp_path.glob("*-delete"))
 
 
@@ -192,7 +192,7 @@ def test_the_topic_that_came_in_between_makes_room(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("found", [None, "t"])
 def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, found: str | None) -> None:
-    kept = Kept(tmp_path)
+    kept = LogHarness(tmp_path)
     kept.manager.create(TP, TOPIC_ID, LogConfig())
     discarded = tmp_path / f"t-0.{TOPIC_ID.hex()}-delete"
     discarded.mkdir()
@@ -204,7 +204,7 @@ def test_directory_of_a_topic_that_is_gone_or_has_another_goes(tmp_path: Path, f
 
 def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path: Path) -> None:
     faults = Faults(Random(1))
-    kept = Kept(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    kept = LogHarness(tmp_path, filesystem=FaultyFileSystem(LocalFileSystem(), faults))
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.append(make_batch(), leader_epoch=0)
@@ -215,7 +215,7 @@ def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path:
 
 
 def test_a_deleted_topics_files_stay_when_the_disk_will_never_know(tmp_path: Path) -> None:
-    kept = Kept(tmp_path)
+    kept = LogHarness(tmp_path)
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.fail(KafkaStorageError("the metadata's flush failed"))

@@ -25,7 +25,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from tests.support.wire import Peer, Room
+from tests.support.wire import Peer, WireBroker
 
 MEMBER_ID_REQUIRED: Final = 79
 JOIN_VERSION: Final = 9
@@ -43,7 +43,7 @@ def subscription(*topics: str) -> bytes:
     return encode_versioned(ConsumerProtocolSubscription(topics=list(topics)), 1)
 
 
-async def find_coordinator(room: Room) -> None:
+async def find_coordinator(room: WireBroker) -> None:
     """Have the topic of the groups made."""
     answer = await room.ask(FindCoordinatorRequest(key_type=0, coordinator_keys=["anybody"]), 4)
     assert [row.error_code for row in answer.coordinators] == [0]
@@ -66,7 +66,7 @@ class Member:
     asked: int = 0
 
     @classmethod
-    async def connect(cls, room: Room, **said: Any) -> Member:
+    async def connect(cls, room: WireBroker, **said: Any) -> Member:
         return cls(await room.connect(), **said)
 
     async def begin_join(self) -> Member:
@@ -159,7 +159,7 @@ async def sync_all(*members: Member) -> list[bytes]:
     return [answer.assignment for answer in answers]
 
 
-async def form_group(room: Room, *members: Member) -> None:
+async def form_group(room: WireBroker, *members: Member) -> None:
     """Have these be the first members of a group, on a clock that the test moves, and be assigned."""
     for member in members:
         await member.begin_join()

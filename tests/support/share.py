@@ -1,4 +1,4 @@
-"""A share group on the wire, for any broker that a `Room` is connected to."""
+"""A share group on the wire, for any broker that a `WireBroker` is connected to."""
 
 from ottla.errors import error_for_code
 from ottla.model import AcknowledgeType

@@ -1,7 +1,7 @@
-"""A client made for misuse, and a whole broker to try it on: what the tests of public bugs share.
+"""Test a broker through Kafka requests, valid or not.
 
-`Peer` is one TCP connection that can say anything, in frames or in raw bytes. `Room` is a broker in this process with
-verbs for what most tests do: create a topic, produce a batch, fetch, look at offsets. `on_broker` gives a test its own.
+`Peer` is one connection, which sends frames or raw bytes. `WireBroker` adds the usual steps: create a topic, produce,
+fetch and list offsets. `on_broker` gives a test its own.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def read_answer(data: bytes, response: type[Message], version: int, correlation_
     return message
 
 
-class Room:
+class WireBroker:
     """A broker, and a connection to it that most steps use."""
 
     def __init__(self, address: str, peer: Peer, running: RunningBroker | None = None) -> None:
@@ -270,16 +270,18 @@ class Room:
 
 
 @asynccontextmanager
-async def open_room(settings: Mapping[str, str] | None = None, *, clock: Clock | None = None) -> AsyncIterator[Room]:
+async def open_broker(
+    settings: Mapping[str, str] | None = None, *, clock: Clock | None = None
+) -> AsyncIterator[WireBroker]:
     """Start a broker and connect to it."""
-    async with running_broker(settings, clock=clock) as running, room_at(running.address, running) as room:
+    async with running_broker(settings, clock=clock) as running, broker_at(running.address, running) as room:
         yield room
 
 
 @asynccontextmanager
-async def room_at(address: str, running: RunningBroker | None = None) -> AsyncIterator[Room]:
+async def broker_at(address: str, running: RunningBroker | None = None) -> AsyncIterator[WireBroker]:
     """Connect to a broker that is there already."""
-    room = Room(address, await Peer.connect(address), running)
+    room = WireBroker(address, await Peer.connect(address), running)
     try:
         yield room
     finally:
@@ -289,11 +291,11 @@ async def room_at(address: str, running: RunningBroker | None = None) -> AsyncIt
 def on_broker(
     settings: Mapping[str, str] | None = None, *, clock: Callable[[], Clock] | None = None
 ) -> Callable[[Callable[..., Awaitable[None]]], Callable[..., None]]:
-    """Give an asynchronous test a `Room` of its own as its first argument; the others stay pytest's."""
+    """Give an asynchronous test a `WireBroker` of its own as its first argument; the others stay pytest's."""
 
     def decorate(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         async def run(*arguments: Any, **named: Any) -> None:
-            async with open_room(settings, clock=None if clock is None else clock()) as room:
+            async with open_broker(settings, clock=None if clock is None else clock()) as room:
                 await test(room, *arguments, **named)
 
         @functools.wraps(test)

@@ -27,7 +27,7 @@ from ottla.config.current_config import CurrentConfig
 from ottla.config.resource_type import ResourceType
 from ottla.errors import KafkaError
 from ottla.testing.clock import ManualClock
-from tests.broker.groups.harness import Bench, MemoryShards, shard_services
+from tests.broker.groups.harness import GroupHarness, MemoryShards, shard_services
 from tests.broker.metadata.harness import LEVEL, NODE_ID, state_of, topic_id
 from tests.support.turns import start
 
@@ -39,7 +39,7 @@ SETTINGS = {
 DIRECTORY_ID = bytes(15) + b"d"
 
 
-class ConsumerBench(Bench):
+class ConsumerBench(GroupHarness):
     """One coordinator with a view of topics."""
 
     def __init__(

@@ -99,7 +99,7 @@ def subscription(*topics: str) -> bytes:
 class Member:
     """A member as its client sees it: what it says, and the answers that it got."""
 
-    bench: Bench
+    bench: GroupHarness
     group_id: str = "g"
     member_id: str = ""
     instance_id: str | None = None
@@ -200,7 +200,7 @@ def make_coordinator(
     )
 
 
-class Bench:
+class GroupHarness:
     """One coordinator."""
 
     def __init__(self, store: MemoryShards | None = None, clock: ManualClock | None = None, **settings: str) -> None:
@@ -212,9 +212,9 @@ class Bench:
         self.coordinator = make_coordinator(self.store, self.timers, self.clock, self.settings)
         self.coordinator.shards.load_all([5] * PARTITIONS)
 
-    def restart(self, **settings: str) -> Bench:
+    def restart(self, **settings: str) -> GroupHarness:
         """Another coordinator on the same records, at the same time."""
-        return Bench(self.store, self.clock, **settings)
+        return GroupHarness(self.store, self.clock, **settings)
 
     def id_of(self, topic: str) -> bytes:
         return TOPIC_ID

@@ -18,7 +18,7 @@ from ottla.engine import Shard, StateBatch
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError, NotCoordinator
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
-from tests.broker.groups.harness import PARTITIONS, Bench, MemoryShards
+from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start
 
 LOST = "group-0"
@@ -42,7 +42,7 @@ class DamagedShards(MemoryShards):
             raise KafkaStorageError(PROBLEM) from CorruptMessage()
 
 
-def committed_bench(make: Callable[..., Bench] = Bench) -> Bench:
+def committed_bench(make: Callable[..., GroupHarness] = GroupHarness) -> GroupHarness:
     """A coordinator in whose groups something was committed, restarted when one shard had become damaged."""
     store = DamagedShards()
     before = make(store)
@@ -53,7 +53,7 @@ def committed_bench(make: Callable[..., Bench] = Bench) -> Bench:
     return make(store, before.clock)
 
 
-def sync(bench: Bench, answers: list[Any]) -> None:
+def sync(bench: GroupHarness, answers: list[Any]) -> None:
     bench.coordinator.sync(
         SyncRequest(
             group_id=LOST,
@@ -68,7 +68,7 @@ def sync(bench: Bench, answers: list[Any]) -> None:
     )
 
 
-ANSWERED: dict[str, Callable[[Bench, list[Any]], object]] = {
+ANSWERED: dict[str, Callable[[GroupHarness, list[Any]], object]] = {
     "JoinGroup": lambda bench, answers: answers.append(bench.member(group_id=LOST).join().joined.error),
     "SyncGroup": sync,
     "DeleteGroups": lambda bench, answers: answers.extend(bench.delete_group(LOST)),
@@ -76,7 +76,7 @@ ANSWERED: dict[str, Callable[[Bench, list[Any]], object]] = {
         bench.coordinator.consumer_heartbeat(first_heartbeat(LOST)), answers.append, answers.append
     ),
 }
-RAISED: dict[str, Callable[[Bench], object]] = {
+RAISED: dict[str, Callable[[GroupHarness], object]] = {
     "Heartbeat": lambda bench: bench.coordinator.heartbeat(LOST, "m", None, 1),
     "LeaveGroup": lambda bench: start(bench.coordinator.leave(LOST, [LeavingMember("m", None)]), print),
     "OffsetCommit": lambda bench: bench.commit(("t", 0, 8), group_id=LOST),
@@ -145,9 +145,9 @@ def test_a_start_that_finds_it_whole_has_its_groups_again() -> None:
 
 def test_members_of_what_was_read_before_the_damage_have_no_sessions() -> None:
     store = DamagedShards()
-    before = Bench(store)
+    before = GroupHarness(store)
     before.stable_group(2, group_id=LOST)
     store.is_damaged = True
     after = before.restart()
-    expiry_only = len(Bench().timers)
+    expiry_only = len(GroupHarness().timers)
     assert len(after.timers) == expiry_only - 1  # each loaded shard has its own

@@ -42,7 +42,7 @@ from ottla.protocol.internal.streams_group_records import (
 )
 from ottla.protocol.schema import Message
 from tests.broker.groups.consumer_harness import ConsumerBench, first_heartbeat
-from tests.broker.groups.harness import PARTITIONS, Bench, MemoryShards
+from tests.broker.groups.harness import PARTITIONS, GroupHarness, MemoryShards
 from tests.support.turns import start
 
 GROUP = "g"
@@ -89,17 +89,17 @@ STREAMS = (*STREAMS_EMPTY, *streams_member())
 KINDS = pytest.mark.parametrize("records", [SHARE, SHARE_EMPTY, STREAMS])
 
 
-def bench_with(*records: StateRecord, has_offset: bool = True) -> Bench:
+def bench_with(*records: StateRecord, has_offset: bool = True) -> GroupHarness:
     """A coordinator that has loaded these records of `GROUP`, and an offset of long ago."""
     store = MemoryShards()
-    shard = Shard(OFFSETS_TOPIC, Bench().coordinator.shards.partition_of(GROUP))
+    shard = Shard(OFFSETS_TOPIC, GroupHarness().coordinator.shards.partition_of(GROUP))
     offset = encode_group_record(offset_record(GROUP, PARTITION, CommittedOffset(20, commit_timestamp_ms=1)))
     store.batches[shard] = [StateBatch(0, 0, [offset, *records] if has_offset else list(records))]
     assert shard.partition < PARTITIONS
-    return Bench(store)
+    return GroupHarness(store)
 
 
-def listed(bench: Bench) -> list[tuple[str, str, str]]:
+def listed(bench: GroupHarness) -> list[tuple[str, str, str]]:
     return [(group.group_type, group.protocol_type, group.state_name) for group in bench.coordinator.list_groups()]
 
 
@@ -153,9 +153,9 @@ def test_nobody_commits_to_it(records: Sequence[StateRecord], error: type[KafkaE
 
 def test_a_member_of_no_group_hears_what_its_protocol_knows() -> None:
     with pytest.raises(GroupIdNotFound):
-        Bench().commit(("t", 0, 30), claim=MemberClaim("stranger", 1))
+        GroupHarness().commit(("t", 0, 30), claim=MemberClaim("stranger", 1))
     with pytest.raises(IllegalGeneration):
-        Bench().commit(("t", 0, 30), claim=MemberClaim("stranger", 1, knows_member_epochs=False))
+        GroupHarness().commit(("t", 0, 30), claim=MemberClaim("stranger", 1, knows_member_epochs=False))
 
 
 def test_offsets_of_a_streams_group_are_not_for_those_who_claim_to_be_members() -> None:

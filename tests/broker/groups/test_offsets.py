@@ -28,7 +28,7 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
-from tests.broker.groups.harness import TOPIC_ID, Bench, subscription
+from tests.broker.groups.harness import TOPIC_ID, GroupHarness, subscription
 from tests.support.turns import start
 
 MINUTE = 60.0
@@ -38,8 +38,8 @@ RETENTION_MINUTES = "30"
 
 
 @pytest.fixture
-def bench() -> Bench:
-    return Bench()
+def bench() -> GroupHarness:
+    return GroupHarness()
 
 
 def raised(action: Callable[[], object]) -> type[KafkaError] | None:
@@ -53,7 +53,7 @@ def raised(action: Callable[[], object]) -> type[KafkaError] | None:
 # -- commits ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_was_committed_is_read_back_with_all_that_was_said(bench: Bench) -> None:
+def test_what_was_committed_is_read_back_with_all_that_was_said(bench: GroupHarness) -> None:
     assert bench.commit(("t", 0, 5), ("t", 3, 7), ("u", 0, -1), metadata="note") == [None, None, None]
 
     assert bench.committed() == {("t", 0): 5, ("t", 3): 7, ("u", 0): -1}
@@ -65,13 +65,13 @@ def test_what_was_committed_is_read_back_with_all_that_was_said(bench: Bench) ->
     assert bench.coordinator.committed_offset("nobody", TopicPartition("t", 0)) is None
 
 
-def test_the_latest_commit_counts_also_backwards_and_twice_in_one_request(bench: Bench) -> None:
+def test_the_latest_commit_counts_also_backwards_and_twice_in_one_request(bench: GroupHarness) -> None:
     bench.commit(("t", 0, 9))
     bench.commit(("t", 0, 4), ("t", 0, 3))
     assert bench.committed() == {("t", 0): 3}
 
 
-def test_commits_outlive_a_restart(bench: Bench) -> None:
+def test_commits_outlive_a_restart(bench: GroupHarness) -> None:
     for number in range(20):
         bench.commit(("t", number % 3, number), group_id=f"g{number % 4}", metadata=str(number))
     restarted = bench.restart()
@@ -80,19 +80,19 @@ def test_commits_outlive_a_restart(bench: Bench) -> None:
     assert restarted.states() == bench.states()
 
 
-def test_somebody_in_no_group_makes_one_that_is_empty(bench: Bench) -> None:
+def test_somebody_in_no_group_makes_one_that_is_empty(bench: GroupHarness) -> None:
     bench.commit(("t", 0, 1))
     group = bench.group()
     assert (group.state_name, group.protocol_type) == ("Empty", "")
 
 
-def test_the_empty_group_id_is_good_enough_for_offsets(bench: Bench) -> None:
+def test_the_empty_group_id_is_good_enough_for_offsets(bench: GroupHarness) -> None:
     """KAFKA-6773: old clients commit so."""
     assert bench.commit(("t", 0, 1), group_id="") == [None]
     assert bench.committed("") == {("t", 0): 1}
 
 
-def test_who_may_commit(bench: Bench) -> None:
+def test_who_may_commit(bench: GroupHarness) -> None:
     (member,) = bench.stable_group(1)
     generation_id = member.joined.generation_id
     claims = {
@@ -107,7 +107,7 @@ def test_who_may_commit(bench: Bench) -> None:
     assert bench.commit(("t", 0, 1), group_id="new", claim=MemberClaim("m", -1)) == [None]
 
 
-def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned(bench: Bench) -> None:
+def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned(bench: GroupHarness) -> None:
     (member,) = bench.stable_group(1)
     claim = member.claim
     bench.member().join()
@@ -116,15 +116,15 @@ def test_members_may_commit_while_others_rejoin_but_not_before_they_are_assigned
     assert raised(lambda: bench.commit(("t", 0, 2), claim=member.claim)) is RebalanceInProgress
 
 
-def test_metadata_has_a_largest_size(bench: Bench) -> None:
-    bench = Bench(offset_metadata_max_bytes="10")
+def test_metadata_has_a_largest_size(bench: GroupHarness) -> None:
+    bench = GroupHarness(offset_metadata_max_bytes="10")
     assert bench.commit(("t", 0, 1), metadata="x" * 10) == [None]
     (error,) = bench.commit(("t", 0, 2), metadata="x" * 11)
     assert isinstance(error, OffsetMetadataTooLarge)
     assert bench.committed() == {("t", 0): 1}
 
 
-def test_a_commit_is_answered_when_it_is_durable(bench: Bench) -> None:
+def test_a_commit_is_answered_when_it_is_durable(bench: GroupHarness) -> None:
     bench.store.is_slow = True
     answers = bench.commit(("t", 0, 1))
     durable: list[KafkaError | None] = []
@@ -137,7 +137,7 @@ def test_a_commit_is_answered_when_it_is_durable(bench: Bench) -> None:
     assert durable == [None]
 
 
-def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(bench: Bench) -> None:
+def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(bench: GroupHarness) -> None:
     bench.store.is_slow = True
     durable: list[KafkaError | None] = []
     offset = OffsetToCommit(TopicPartition("t", 0), 1, -1, "", TOPIC_ID)
@@ -147,7 +147,7 @@ def test_a_commit_that_is_never_durable_sends_clients_to_another_coordinator(ben
     assert [type(error) for error in durable] == [NotCoordinator] * 2
 
 
-def test_a_commit_that_cannot_be_written_changes_nothing(bench: Bench) -> None:
+def test_a_commit_that_cannot_be_written_changes_nothing(bench: GroupHarness) -> None:
     bench.store.failure = KafkaStorageError()
     assert raised(lambda: bench.commit(("t", 0, 1))) is NotCoordinator
     assert (bench.committed(), bench.states()) == ({}, {})
@@ -156,21 +156,21 @@ def test_a_commit_that_cannot_be_written_changes_nothing(bench: Bench) -> None:
 # -- deletion ---------------------------------------------------------------------------------------------------------
 
 
-def delete(bench: Bench, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
+def delete(bench: GroupHarness, *partitions: tuple[str, int], group_id: str = "g") -> list[KafkaError | None]:
     answers: list[KafkaError | None] = []
     asked = [TopicPartition(*partition) for partition in partitions]
     start(bench.coordinator.delete_offsets(group_id, asked), answers.extend)
     return answers
 
 
-def test_deleted_offsets_are_gone_for_good(bench: Bench) -> None:
+def test_deleted_offsets_are_gone_for_good(bench: GroupHarness) -> None:
     bench.commit(("t", 0, 1), ("t", 1, 1))
     assert delete(bench, ("t", 0), ("t", 7)) == [None, None]
     assert bench.committed() == {("t", 1): 1}
     assert bench.restart().committed() == {("t", 1): 1}
 
 
-def test_offsets_of_topics_that_members_read_are_not_deleted(bench: Bench) -> None:
+def test_offsets_of_topics_that_members_read_are_not_deleted(bench: GroupHarness) -> None:
     (member,) = bench.stable_group(1, protocols=[("range", subscription("t"))])
     bench.commit(("t", 0, 1), ("u", 0, 1), claim=member.claim)
     assert [type(answer) for answer in delete(bench, ("t", 0), ("u", 0))] == [GroupSubscribedToTopic, type(None)]
@@ -179,14 +179,14 @@ def test_offsets_of_topics_that_members_read_are_not_deleted(bench: Bench) -> No
     assert delete(bench, ("t", 0)) == [None]
 
 
-def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(bench: Bench) -> None:
+def test_offsets_of_live_groups_that_are_no_consumers_are_not_deleted(bench: GroupHarness) -> None:
     bench.stable_group(1, protocol_type="connect")
     assert raised(lambda: delete(bench, ("t", 0))) is NonEmptyGroup
     assert raised(lambda: delete(bench, ("t", 0), group_id="nobody")) is GroupIdNotFound
     assert raised(lambda: delete(bench, ("t", 0), group_id="")) is InvalidGroupId
 
 
-def test_a_deleted_topic_takes_its_offsets_along_in_every_group(bench: Bench) -> None:
+def test_a_deleted_topic_takes_its_offsets_along_in_every_group(bench: GroupHarness) -> None:
     (member,) = bench.stable_group(1, group_id="live")
     bench.commit(("t", 0, 1), ("u", 0, 2), group_id="live", claim=member.claim)
     bench.commit(("t", 0, 1), ("t", 1, 1), group_id="simple")
@@ -200,7 +200,7 @@ def test_a_deleted_topic_takes_its_offsets_along_in_every_group(bench: Bench) ->
 
 
 def test_offsets_of_nobody_in_particular_expire_after_their_commit() -> None:
-    bench = Bench(offsets_retention_minutes=RETENTION_MINUTES)
+    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     bench.commit(("t", 0, 1))
     bench.advance(10 * MINUTE)
     bench.commit(("t", 1, 1))
@@ -214,7 +214,7 @@ def test_offsets_of_nobody_in_particular_expire_after_their_commit() -> None:
 
 
 def test_offsets_of_a_group_expire_after_its_last_member_left() -> None:
-    bench = Bench(offsets_retention_minutes=RETENTION_MINUTES)
+    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     (member,) = bench.stable_group(1, session_timeout_ms=1_000_000)
     bench.commit(("t", 0, 1), claim=member.claim)
     for _ in range(12):
@@ -228,7 +228,7 @@ def test_offsets_of_a_group_expire_after_its_last_member_left() -> None:
 
 
 def test_offsets_of_topics_that_a_live_group_reads_no_more_expire() -> None:
-    bench = Bench(offsets_retention_minutes=RETENTION_MINUTES)
+    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     (member,) = bench.stable_group(1, session_timeout_ms=1_000_000, protocols=[("range", subscription("t"))])
     bench.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
     for _ in range(7):
@@ -240,7 +240,7 @@ def test_offsets_of_topics_that_a_live_group_reads_no_more_expire() -> None:
 
 def test_nothing_expires_while_a_group_rebalances() -> None:
     """KAFKA-13636: whose members all rejoin is not empty."""
-    bench = Bench(offsets_retention_minutes=RETENTION_MINUTES)
+    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     (member,) = bench.stable_group(1, session_timeout_ms=1_800_000, rebalance_timeout_ms=3_600_000)
     bench.commit(("t", 0, 1), ("old", 0, 1), claim=member.claim)
     bench.advance(25 * MINUTE)
@@ -252,7 +252,7 @@ def test_nothing_expires_while_a_group_rebalances() -> None:
 
 
 def test_nothing_expires_early_because_of_a_restart() -> None:
-    bench = Bench(offsets_retention_minutes=RETENTION_MINUTES)
+    bench = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
     (member,) = bench.stable_group(1)
     bench.commit(("t", 0, 1), claim=member.claim)
     bench.advance(5)
@@ -267,7 +267,7 @@ def test_nothing_expires_early_because_of_a_restart() -> None:
 
 def test_an_expiry_that_the_client_asked_for_goes_before_the_retention() -> None:
     """OffsetCommit v2 to v4 could; such a record has the one version that holds it."""
-    bench = Bench()
+    bench = GroupHarness()
     now_ms = bench.clock.wall_ms()
     bench.commit(("t", 0, 1), expire_timestamp_ms=now_ms + 1000)
     bench.commit(("t", 1, 1))
@@ -277,7 +277,7 @@ def test_an_expiry_that_the_client_asked_for_goes_before_the_retention() -> None
 
 
 def test_empty_groups_without_offsets_are_cleared_away() -> None:
-    bench = Bench()
+    bench = GroupHarness()
     (member,) = bench.stable_group(1)
     member.leave()
     bench.advance(CHECK)

@@ -23,7 +23,7 @@ from ottla.protocol.internal.group_records import (
 )
 from ottla.protocol.primitives import DecodeError
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from tests.broker.groups.harness import Bench, MemoryShards, shard_services
+from tests.broker.groups.harness import GroupHarness, MemoryShards, shard_services
 
 SHARD = Shard("__consumer_offsets", 0)
 PARTITION = TopicPartition("t", 0)
@@ -163,8 +163,8 @@ def test_of_two_kinds_of_a_group_the_newer_is_loaded(*, is_classic_newer: bool) 
     store = MemoryShards()
     store.batches[SHARD] = [StateBatch(0, 0, records if is_classic_newer else records[::-1])]
 
-    assert Bench(store).states() == {"g": "Empty"}
-    (group,) = Bench(store).coordinator.groups()
+    assert GroupHarness(store).states() == {"g": "Empty"}
+    (group,) = GroupHarness(store).coordinator.groups()
     assert isinstance(group, ClassicGroup) == is_classic_newer
 
 
@@ -177,7 +177,7 @@ def test_a_coordinator_record_is_a_key_with_its_type_and_a_value_with_its_versio
 
 
 def test_groups_are_spread_over_the_shards_by_kafkas_hash() -> None:
-    bench = Bench()
+    bench = GroupHarness()
     for number in range(40):
         bench.commit(("t", 0, 1), group_id=f"group-{number}")
     assert {shard.partition: len(batches) for shard, batches in bench.store.batches.items()} == {
@@ -190,7 +190,7 @@ def test_groups_are_spread_over_the_shards_by_kafkas_hash() -> None:
 
 
 def test_deleting_a_group_is_durable_and_takes_its_offsets_along() -> None:
-    bench = Bench()
+    bench = GroupHarness()
     (member,) = bench.stable_group(1)
     bench.commit(("t", 0, 1), claim=member.claim)
     bench.commit(("t", 0, 1), group_id="other")
@@ -203,14 +203,14 @@ def test_deleting_a_group_is_durable_and_takes_its_offsets_along() -> None:
 
 @pytest.mark.parametrize(("group_id", "code"), [("g", 68), ("nobody", 69), ("", 69)])
 def test_groups_that_cannot_be_deleted(group_id: str, code: int) -> None:
-    bench = Bench()
+    bench = GroupHarness()
     bench.stable_group(1)
     (error,) = bench.delete_group(group_id)
     assert error is not None and error.code == code
 
 
 def test_a_deletion_that_cannot_be_written_deletes_nothing() -> None:
-    bench = Bench()
+    bench = GroupHarness()
     bench.commit(("t", 0, 1))
     bench.store.failure = KafkaStorageError()
     (error,) = bench.delete_group()
@@ -219,7 +219,7 @@ def test_a_deletion_that_cannot_be_written_deletes_nothing() -> None:
 
 
 def test_groups_are_listed_by_state_and_type_in_any_case() -> None:
-    bench = Bench()
+    bench = GroupHarness()
     bench.stable_group(1, group_id="live")
     bench.commit(("t", 0, 1), group_id="empty", claim=MemberClaim())
 

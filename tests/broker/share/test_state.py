@@ -15,7 +15,7 @@ from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name, on_manual_clock
-from tests.support.wire import open_room
+from tests.support.wire import open_broker
 
 RUNS = st.builds(Run, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))
 
@@ -97,7 +97,7 @@ def test_state_survives_pruning_and_a_restart_with_a_cold_log(tmp_path):
     settings = SETTINGS | {"log.dirs": str(tmp_path), "share.coordinator.snapshot.update.records.per.snapshot": "2"}
 
     async def run():
-        async with open_room(settings, clock=ManualClock()) as room:
+        async with open_broker(settings, clock=ManualClock()) as room:
             queue = await Queue.create(room)
             await room.append("q", *[bytes(50_000)] * 6)
             worker = await queue.worker()
@@ -106,7 +106,7 @@ def test_state_survives_pruning_and_a_restart_with_a_cold_log(tmp_path):
                 await worker.ack((offset, offset, kind))
             room.running.advance(300)
             assert await room.bounds(SHARE_GROUP_STATE_TOPIC) == (6, 7)
-        async with open_room(settings) as queue.room:
+        async with open_broker(settings) as queue.room:
             await queue.room.bounds("q")
             if hasattr(os, "posix_fadvise"):
                 with next(tmp_path.glob("q-0/*.log")).open() as segment:

@@ -13,7 +13,7 @@ from ottla.server import Server
 from ottla.testing.memory import MemoryFileSystem
 from tests.behaviour.moved_time import LoopClock, MovedTimeLoop, Threads
 from tests.support.transactions import WireProducer, find_coordinators, retrying
-from tests.support.wire import Peer, Room
+from tests.support.wire import Peer, WireBroker
 
 PARTITIONS = 3
 SETTINGS = {
@@ -37,7 +37,7 @@ class Restartable:
     async def __aenter__(self):
         await self.start()
         self.is_up.set()
-        self.room = Room(self.address, Connection(self))
+        self.room = WireBroker(self.address, Connection(self))
         await self.room.create("t", partitions=PARTITIONS)
         await find_coordinators(self.room)
         return self

@@ -12,7 +12,7 @@ from ottla.protocol.primitives import DecodeError
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation
 from tests.support.transactions import KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
-from tests.support.wire import open_room
+from tests.support.wire import open_broker
 
 RELEASED = Path(__file__).parents[2] / "released/0.1.0/data.tar.gz"
 
@@ -52,7 +52,7 @@ def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
     (directory,) = unpack(DIRECTORIES / "transactions.tar.gz", tmp_path)
 
     async def run():
-        async with open_room({"log.dirs": directory}, clock=ManualClock(wall_ms=recorded["as_of_ms"])) as room:
+        async with open_broker({"log.dirs": directory}, clock=ManualClock(wall_ms=recorded["as_of_ms"])) as room:
             for expected in recorded["transactions"]:
                 producer = WireProducer(room, KIP_890, expected["transactional_id"])
                 found = await producer.describe()
@@ -71,7 +71,7 @@ def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
 
 def test_directories_of_the_first_release_gain_transactions(tmp_path):
     async def run(directory):
-        async with open_room({"log.dirs": directory}) as room:
+        async with open_broker({"log.dirs": directory}) as room:
             await room.create("t")
             await find_coordinators(room)
             for protocol in PROTOCOLS:

@@ -15,7 +15,7 @@ from ottla.server import Server
 from tests.cluster.proxy import Proxy
 from tests.cluster.routing import RoutedConnection
 from tests.support.polling import until
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 SETTINGS = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
@@ -57,7 +57,7 @@ class Nodes:
         }
         server = Server(BrokerConfig.from_properties(SETTINGS | self.services | own | (settings or {})))
         await server.start()
-        node = Node(server, proxy, await self.cleanup.enter_async_context(room_at(server.address)))
+        node = Node(server, proxy, await self.cleanup.enter_async_context(broker_at(server.address)))
         self.running.append(node)
         return node
 

@@ -17,7 +17,7 @@ from ottla.server import Server, StartError
 from tests.cluster.data.harness import LARGE, TP
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 
 @asynccontextmanager
@@ -26,7 +26,7 @@ async def broker(directory, settings):
     server = Server(BrokerConfig.from_properties(own | settings))
     await server.start()
     try:
-        async with room_at(server.address) as client:
+        async with broker_at(server.address) as client:
             yield client, server._engine
     finally:
         await server.stop()

@@ -8,7 +8,7 @@ from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTop
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.server import Server
 from tests.support.pages import ROOT
-from tests.support.wire import batches_of, room_at
+from tests.support.wire import batches_of, broker_at
 
 SETTINGS = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
@@ -26,7 +26,7 @@ def serve(directory, work, settings=None, **options):
         )
         await server.start()
         try:
-            async with room_at(server.address) as room:
+            async with broker_at(server.address) as room:
                 return await work(room)
         finally:
             await server.stop()

@@ -18,7 +18,7 @@ from tests.cluster.brokers import Node
 from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
 from tests.interop.brokers import KafkaBroker
 from tests.support.ports import free_ports
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 MORE_CASES = ("plain", "unclean", "metadata", "older", "groups", "two-nodes", "timestamps", "upgrade-levels-3.9-iv0")
 
@@ -120,7 +120,7 @@ def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_setting
         assert await room.append("orders", b"c") == 2
 
     async def verify_kafka():
-        async with room_at(kafka.address) as room, asyncio.timeout(60):
+        async with broker_at(kafka.address) as room, asyncio.timeout(60):
             for _, topic, _, number in expected:
                 while (await room.list_offset(topic, LATEST_TIMESTAMP, partition=number)).error_code:
                     await asyncio.sleep(0.2)

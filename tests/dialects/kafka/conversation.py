@@ -13,7 +13,7 @@ from ottla.protocol.codec import Message
 from ottla.protocol.connection import ClientConnection, FrameReader, ReceiveBuffers, ReceivedResponse
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.batches import writable_batch
 
 TOPIC = "t"
@@ -55,7 +55,7 @@ class RecordingCarrier:
 class Conversation:
     """A client's machine and a session, mouth to ear."""
 
-    def __init__(self, bench: Bench) -> None:
+    def __init__(self, bench: HandlerHarness) -> None:
         self.bench = bench
         self.channel = RecordingCarrier()
         context = RequestContext(bench.broker, Peer("PLAINTEXT", "localhost", 50_000))

@@ -11,7 +11,7 @@ from ottla.protocol.connection import FrameReader, ReceiveBuffers
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.protocol.messages.produce import ProduceResponse
 from tests.dialects.kafka.conversation import TOPIC, Conversation, base_offsets, produce
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 
 class Scripted(Interceptor):
@@ -38,7 +38,7 @@ class Scripted(Interceptor):
 @pytest.fixture
 def connect(tmp_path):
     def connect(interceptor):
-        bench = Bench(tmp_path, ottla_flush_policy="os")
+        bench = HandlerHarness(tmp_path, ottla_flush_policy="os")
         bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
         talk, router = Conversation(bench), Router()
         talk.session = KafkaSession(router, bench.context(-1), talk.channel, FrameReader(ReceiveBuffers()))

@@ -15,7 +15,7 @@ from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 VERSIONS = range(API[ApiKey.FETCH].min_version, API[ApiKey.FETCH].max_version + 1)
 FIELDS = ("replica_id", "max_wait_ms", "min_bytes", "max_bytes", "isolation_level", "session_id", "session_epoch")
@@ -41,7 +41,7 @@ class Observer(Interceptor):
 
 @pytest.fixture
 def bench(tmp_path):
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic(TOPIC, 2, 1)])
     talk = Conversation(bench)
     for value in (b"small", bytes(SPAN_FROM_BYTES), b"small"):

@@ -11,7 +11,7 @@ from ottla.dialects.kafka.dialect import IMPORT_AFTER_SECONDS, KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API, ApiKey
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 
 def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
@@ -23,7 +23,7 @@ def test_every_handler_in_the_table_is_there_and_speaks_its_api() -> None:
 
 
 def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     dialect = KafkaDialect(bench.broker)
     timers, now = bench.broker.timers, bench.broker.clock.monotonic()
 
@@ -42,7 +42,7 @@ def test_a_broker_that_has_run_for_a_while_has_every_handler_at_hand(tmp_path: P
 def test_a_handler_that_cannot_be_imported_now_is_imported_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     dialect = KafkaDialect(bench.broker)
     timers = bench.broker.timers
 

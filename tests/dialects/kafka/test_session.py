@@ -40,14 +40,14 @@ from ottla.protocol.messages.produce import (
 from ottla.records.builder import BatchBuilder
 from ottla.storage.log.segment import SPAN_FROM_BYTES
 from tests.dialects.kafka.conversation import TOPIC, Conversation, RecordingCarrier, base_offsets, batch, fetch, produce
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
 from tests.support.turns import BusyClock
 
 
 @pytest.fixture
 def talk(tmp_path: Path) -> Conversation:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
     return Conversation(bench)
 
@@ -273,9 +273,9 @@ def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
     dice = Random(seed)
     said, kept = [], []
     settings = {"log.segment.bytes": "1048576", "log.index.interval.bytes": "200", "auto.create.topics.enable": "false"}
-    frames = random_frames(Conversation(Bench(tmp_path / "frames")), dice, 40)
+    frames = random_frames(Conversation(HandlerHarness(tmp_path / "frames")), dice, 40)
     for name, pieces in (("together", [b"".join(frames)]), ("one by one", frames)):
-        bench = Bench(tmp_path / name, None, **settings)
+        bench = HandlerHarness(tmp_path / name, None, **settings)
         bench.controller.create_topics([NewTopic(TOPIC, 2, 1, configs=tuple(configs.items()))])
         talk = Conversation(bench)
         for piece in pieces:
@@ -392,7 +392,7 @@ def test_a_size_that_no_frame_has_ends_the_connection_after_what_came_before_it(
 def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_path: Path) -> None:
     """With acks=0 an error is told by ending the connection, which is no answer to the request before."""
     disk = ManualOffload()
-    bench = Bench(tmp_path, disk)
+    bench = HandlerHarness(tmp_path, disk)
     bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
     talk = Conversation(bench)
     refused = produce(acks=0, topic="nowhere")
@@ -414,7 +414,7 @@ def test_what_came_before_a_request_that_ends_the_connection_is_answered(tmp_pat
 def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp_path: Path) -> None:
     """The disk may take its time, and files that were read from stay open until they were sent from."""
     disk = ManualOffload()
-    bench = Bench(tmp_path, disk)
+    bench = HandlerHarness(tmp_path, disk)
     bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
     writer, talk = Conversation(bench), Conversation(bench)
     writer.send(writer.frame(ApiKey.PRODUCE, 9, produce(bytes(SPAN_FROM_BYTES))))
@@ -431,7 +431,7 @@ def test_what_was_read_before_a_request_that_ends_the_connection_is_not_held(tmp
 
 
 def test_an_idempotent_gap_is_told_as_such_where_batches_get_their_time(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic(TOPIC, 1, 1, configs=(("message.timestamp.type", "LogAppendTime"),))])
     talk = Conversation(bench)
     for sequence in (0, 1, 5):
@@ -455,7 +455,7 @@ class Busy:
     """Two connections on a loop on which every look at the time takes some, and its turns."""
 
     def __init__(self, directory: Path, disk: ManualOffload | None = None, *, partitions: int = 1) -> None:
-        self.bench = Bench(directory, disk)
+        self.bench = HandlerHarness(directory, disk)
         self.bench.controller.create_topics([NewTopic(TOPIC, partitions, 1)])
         self.clock = BusyClock()
         self.bench.broker.time_slices = TimeSlices(self.bench.timers, self.clock)

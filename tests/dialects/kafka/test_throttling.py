@@ -12,14 +12,14 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from tests.dialects.kafka.conversation import TOPIC, Conversation, fetch, produce
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 RATE, SECONDS, BURST_SECONDS = 10_000, 200, 10
 
 
 @pytest.fixture
 def bench(tmp_path):
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic(TOPIC, 1, 1)])
     bench.dialect = KafkaDialect(bench.broker)
     return bench

@@ -21,7 +21,7 @@ from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from tests.dialects.kafka.conversation import Conversation
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
 
 TOPICS = (
@@ -41,7 +41,7 @@ class Side:
     def __init__(self, directory: Path, policy: str) -> None:
         self.directory = directory
         self.disk = ManualOffload()
-        bench = Bench(directory, self.disk if policy == "fsync" else None)
+        bench = HandlerHarness(directory, self.disk if policy == "fsync" else None)
         bench.controller.create_topics([NewTopic(name, PARTITIONS, 1, configs=configs) for name, configs in TOPICS])
         self.talk = Conversation(bench)
         self.topic_ids = {topic: known.topic_id for topic, _ in TOPICS if (known := bench.broker.find_topic(topic))}

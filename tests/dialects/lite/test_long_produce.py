@@ -11,14 +11,14 @@ from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.lite.codec import Produce
 from ottla.dialects.lite.handlers import VALUES_PER_STEP, _append
 from ottla.errors import UnknownTopicOrPartition
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import finish
 
 MANY = Produce("t", 0, [b"v"] * (VALUES_PER_STEP + 1))
 
 
 def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_end(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic("t", 1, 1)])
     steps = _append(MANY, bench.broker)
     next(steps)
@@ -32,7 +32,7 @@ def test_values_are_appended_by_the_rules_of_the_topic_that_is_there_at_their_en
 
 
 def test_values_for_a_topic_that_went_meanwhile_are_refused(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic("t", 1, 1)])
     steps = _append(MANY, bench.broker)
     next(steps)

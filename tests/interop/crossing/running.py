@@ -3,12 +3,12 @@
 import asyncio
 
 from tests.support.transactions import find_coordinators, retrying
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 
 def run(broker, work, *arguments):
     async def connected():
-        async with room_at(broker.address) as room:
+        async with broker_at(broker.address) as room:
             await retrying(find_coordinators, room)
             return await work(room, *arguments)
 

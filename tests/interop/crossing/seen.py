@@ -24,7 +24,7 @@ from ottla.protocol.messages.describe_user_scram_credentials import DescribeUser
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup
 from ottla.records.batch import split_batches
-from tests.support.wire import Room, fetch_request, room_at
+from tests.support.wire import WireBroker, broker_at, fetch_request
 
 READ_COMMITTED: Final = 1
 TOPIC_RESOURCE: Final = 2
@@ -93,7 +93,7 @@ def count_records(address: str, topic: str) -> int:
     """Return how many records partition 0 has, markers not among them."""
 
     async def count() -> int:
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             batches, _ = await _read_batches(room, topic, 0, (await room.bounds(topic))[0])
             return sum(one.count for one in batches if not one.is_control)
 
@@ -101,7 +101,7 @@ def count_records(address: str, topic: str) -> int:
 
 
 async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int]) -> Seen:
-    async with room_at(address) as room:
+    async with broker_at(address) as room:
         metadata = await room.ask(MetadataRequest(topics=None), 12)
         known = {row.name: row for row in metadata.topics if not row.is_internal}
         everything = [(name, one.partition_index) for name, row in known.items() for one in row.partitions]
@@ -125,7 +125,7 @@ async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int
 
 
 async def _look_at_partition(
-    room: Room,
+    room: WireBroker,
     topic: str,
     number: int,
     timestamps_ms: Sequence[int],
@@ -156,7 +156,9 @@ async def _look_at_partition(
     )
 
 
-async def _read_batches(room: Room, topic: str, number: int, start: int) -> tuple[list[Any], set[tuple[int, int]]]:
+async def _read_batches(
+    room: WireBroker, topic: str, number: int, start: int
+) -> tuple[list[Any], set[tuple[int, int]]]:
     """Return all batches up to the high watermark, and the aborted transactions that came with them."""
     batches: list[Any] = []
     aborted = set[tuple[int, int]]()
@@ -175,21 +177,21 @@ async def _read_batches(room: Room, topic: str, number: int, start: int) -> tupl
         position = found[-1].next_offset
 
 
-async def _producers(room: Room, topic: str, number: int) -> frozenset[tuple[int, int, int]]:
+async def _producers(room: WireBroker, topic: str, number: int) -> frozenset[tuple[int, int, int]]:
     answer = await room.ask(DescribeProducersRequest(topics=[TopicRequest(name=topic, partition_indexes=[number])]), 0)
     (row,) = answer.topics[0].partitions
     assert row.error_code == 0, (topic, number, row.error_message)
     return frozenset((one.producer_id, one.producer_epoch, one.last_sequence) for one in row.active_producers)
 
 
-async def _topic_configs(room: Room, topic: str) -> tuple[tuple[str, str | None], ...]:
+async def _topic_configs(room: WireBroker, topic: str) -> tuple[tuple[str, str | None], ...]:
     wanted = DescribeConfigsResource(resource_type=TOPIC_RESOURCE, resource_name=topic, configuration_keys=None)
     answer = await room.ask(DescribeConfigsRequest(resources=[wanted]), 4)
     found = answer.results[0].configs
     return tuple(sorted((one.name, one.value) for one in found if one.config_source == TOPIC_SOURCE))
 
 
-async def _offsets_of(room: Room, group: str) -> dict[tuple[str, int], tuple[int, int, str | None]]:
+async def _offsets_of(room: WireBroker, group: str) -> dict[tuple[str, int], tuple[int, int, str | None]]:
     answer = await room.ask(OffsetFetchRequest(groups=[OffsetFetchRequestGroup(group_id=group, topics=None)]), 9)
     (found,) = answer.groups
     assert found.error_code == 0, (group, found.error_code)
@@ -200,7 +202,7 @@ async def _offsets_of(room: Room, group: str) -> dict[tuple[str, int], tuple[int
     }
 
 
-async def _quotas(room: Room) -> frozenset[Any]:
+async def _quotas(room: WireBroker) -> frozenset[Any]:
     answer = await room.ask(DescribeClientQuotasRequest(), 1)
     assert answer.error_code == 0, answer.error_message
     return frozenset(
@@ -212,7 +214,7 @@ async def _quotas(room: Room) -> frozenset[Any]:
     )
 
 
-async def _users(room: Room) -> frozenset[tuple[str, int, int]]:
+async def _users(room: WireBroker) -> frozenset[tuple[str, int, int]]:
     answer = await room.ask(DescribeUserScramCredentialsRequest(users=None), 0)
     assert answer.error_code == 0, answer.error_message
     return frozenset(

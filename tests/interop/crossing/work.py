@@ -36,7 +36,7 @@ from ottla.protocol.messages.alter_client_quotas import (
 )
 from tests.interop.clients import Codec
 from tests.interop.crossing.seen import WAIT_SECONDS
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 CODECS: Final[tuple[Codec, ...]] = ("none", "gzip", "snappy", "lz4", "zstd")
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000
@@ -203,7 +203,7 @@ def describe_rules(address: str) -> set[str]:
 
 
 async def _set_quota(address: str) -> None:
-    async with room_at(address) as room:
+    async with broker_at(address) as room:
         entity = [EntityData(entity_type="user", entity_name="alice")]
         change = OpData(key="producer_byte_rate", value=1e9)
         entry = AlterClientQuotasRequestEntryData(entity=entity, ops=[change])

@@ -13,7 +13,7 @@ from tests.interop.clients.jvm import OUR_CLASS_PATH, java
 from tests.interop.tool_runner import ToolRunner
 from tests.support.polling import until
 from tests.support.share import ACCEPT, FLAGS, REJECT, RELEASE, Queue
-from tests.support.wire import batches_of, room_at
+from tests.support.wire import batches_of, broker_at
 
 WORKERS = {"java": java(OUR_CLASS_PATH, "ShareWorker"), "franz-go": [ROOT / ".cache/interop/franz-share"]}
 
@@ -54,7 +54,7 @@ def test_the_console_share_consumer(ottla):
 
 def test_the_share_group_tool_prints_the_same(ottla, kafka, tmp_path):
     async def transcript(address):
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             queue = await Queue.create(room, name="tool", partitions=2)
             await queue.add(5)
             await queue.heartbeat("a")
@@ -76,7 +76,7 @@ def test_the_share_group_tool_prints_the_same(ottla, kafka, tmp_path):
 
 def test_dead_letters_equal_kafkas(ottla, kafka):
     async def letters(address):
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             await room.create("dlq.dead", configs={"errors.deadletterqueue.group.enable": "true"})
             settings = {
                 "errors.deadletterqueue.topic.name": "dlq.dead",
@@ -105,7 +105,7 @@ def test_a_group_continues_when_its_directory_moves(tmp_path):
     ]
 
     async def step(address, queue, expected, acknowledgements):
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             if queue is None:
                 queue = await Queue.create(room)
                 await queue.add(6)

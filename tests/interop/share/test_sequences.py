@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 
 from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, error_name
-from tests.support.wire import batches_of, room_at
+from tests.support.wire import batches_of, broker_at
 
 TYPES = (ACCEPT, ACCEPT, RELEASE, RELEASE, RELEASE, RELEASE, REJECT, GAP, RENEW)
 
@@ -126,8 +126,8 @@ async def state(room, name, rng):
 async def compare(sequence, seed, ottla, kafka):
     name = f"{sequence.__name__}-{seed}"
     async with (
-        room_at(ottla.address) as our_room,
-        room_at(kafka.address) as their_room,
+        broker_at(ottla.address) as our_room,
+        broker_at(kafka.address) as their_room,
         aclosing(sequence(our_room, name, random.Random(seed))) as ours,
     ):
         async for expected in sequence(their_room, name, random.Random(seed)):

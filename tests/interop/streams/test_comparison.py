@@ -14,7 +14,7 @@ from ottla.protocol.schema import Struct
 from tests.interop.brokers import KafkaBroker, OttlaBroker
 from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, prepare, subtopology, topology
 from tests.support.transactions import retrying
-from tests.support.wire import room_at
+from tests.support.wire import broker_at
 
 SETTINGS = {**NO_DELAYS, "group.streams.num.standby.replicas": "1", "offsets.topic.num.partitions": "1"}
 TOPICS = {"one": 1, "two": 2, "pair": 2, "three": 3, "t": 4, "log": 4}
@@ -46,7 +46,7 @@ VARIATIONS = (
 @pytest.fixture(scope="module")
 def addresses(tmp_path_factory):
     async def set_up(address):
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             await prepare(room, **TOPICS)
             probe = Member(room, "probe", topology(subtopology(*TOPICS)))
             await beat_while(probe, StatusCode.MISSING_SOURCE_TOPICS)
@@ -141,7 +141,7 @@ async def topologies(room, rng, group):
 @pytest.mark.parametrize("scenario", [membership, topologies])
 def test_responses_are_kafkas(addresses, scenario, seed):
     async def transcript(address):
-        async with room_at(address) as room:
+        async with broker_at(address) as room:
             return [step async for step in scenario(room, random.Random(seed), f"{scenario.__name__}-{seed}")]
 
     ours, kafkas = (asyncio.run(transcript(address)) for address in addresses)

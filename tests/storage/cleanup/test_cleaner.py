@@ -20,7 +20,15 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.log.partition_log import PartitionLog
-from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, Kept, UnsyncedFileSystem, make_batch, take_bytes
+from tests.storage.harness import (
+    TOPIC_ID,
+    TP,
+    FailingFileSystem,
+    LogHarness,
+    UnsyncedFileSystem,
+    make_batch,
+    take_bytes,
+)
 
 COMPACT = frozenset({"compact"})
 START_MS = 1_750_000_000_000
@@ -37,7 +45,7 @@ class Compacted:
             "log.retention.check.interval.ms": "1000000",
             **(settings or {}),
         }
-        self.kept = Kept(directory, filesystem=UnsyncedFileSystem(), properties=properties)
+        self.kept = LogHarness(directory, filesystem=UnsyncedFileSystem(), properties=properties)
         self.config = LogConfig(
             **{
                 "cleanup_policy": COMPACT,
@@ -96,7 +104,7 @@ class Compacted:
         ]
 
 
-def batches_of(kept: Kept) -> list[RecordBatch]:
+def batches_of(kept: LogHarness) -> list[RecordBatch]:
     """Read as a consumer does: always from where the last batch ended."""
     offsets = kept.manager.offsets(TP)
     offset = offsets.log_start_offset
@@ -170,7 +178,7 @@ def test_clean_part_counts_again_after_a_restart(tmp_path: Path, caplog: pytest.
     topic.clean()
     topic.kept.offload.run_all()
     topic.kept.manager.close()
-    again = Kept(
+    again = LogHarness(
         tmp_path, properties={"log.cleaner.backoff.ms": "1000", "log.cleanup.policy": "compact", "log.roll.hours": "1"}
     )
     with caplog.at_level(logging.INFO):
@@ -306,7 +314,7 @@ def test_producers_newest_batch_stays_as_a_header_and_is_still_known_after_a_res
     topic.kept.manager.close()
     for path in (tmp_path / "t-0").glob("*.snapshot"):
         path.unlink()
-    again = Kept(tmp_path)
+    again = LogHarness(tmp_path)
     repeated = make_batch(producer_id=5, producer_epoch=0, base_sequence=9)
     assert again.manager.begin_append(TP, repeated, leader_epoch=0).is_duplicate
     following = make_batch(producer_id=5, producer_epoch=0, base_sequence=10)
@@ -405,7 +413,7 @@ def test_log_that_is_deleted_at_any_step_leaves_the_next_of_its_name_alone(tmp_p
 
     left = tmp_path / "left"
     shutil.copytree(tmp_path / "t-0", left / "t-0")
-    assert [batch.base_offset for batch in batches_of(Kept(left))] == list(range(20))
+    assert [batch.base_offset for batch in batches_of(LogHarness(left))] == list(range(20))
     for _ in range(20):
         topic.put((b"0", b"again"))
     topic.clean()
@@ -477,7 +485,7 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
 
 def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None:
     files = FailingFileSystem()
-    kept = Kept(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})
+    kept = LogHarness(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})
     kept.manager.create(
         TP, TOPIC_ID, LogConfig(cleanup_policy=COMPACT, internal_segment_bytes=200, min_cleanable_dirty_ratio=0.01)
     )

@@ -24,7 +24,16 @@ from ottla.records.reading import decode
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import TOPIC_ID, TP, Kept, ManualOffload, make_batch, make_manager, start_manager, take_bytes
+from tests.storage.harness import (
+    TOPIC_ID,
+    TP,
+    LogHarness,
+    ManualOffload,
+    make_batch,
+    make_manager,
+    start_manager,
+    take_bytes,
+)
 from tests.storage.jafka.harness import message, segments
 from tests.support.batches import writable_batch
 
@@ -113,11 +122,11 @@ def restart_after_crash(directory: Path, **settings: Any) -> LogManager:
 
 def test_old_files_go_in_the_background_also_of_logs_that_nobody_asked_for(tmp_path: Path) -> None:
     settings = {"log.retention.check.interval.ms": "5000", "ottla.jafka.file.size": "20"}
-    kept = Kept(tmp_path, properties=settings)
+    kept = LogHarness(tmp_path, properties=settings)
     kept.manager.create(TP, TOPIC_ID, JAFKA)
     append(kept.manager, b"one", b"two")
     kept.manager.close()
-    again = Kept(tmp_path, properties=settings)
+    again = LogHarness(tmp_path, properties=settings)
     again.manager.create(TP, TOPIC_ID, JAFKA)
     again.clock.advance(1 << 40)  # the files are as old as the real clock says
     again.advance(6)
@@ -145,7 +154,7 @@ def test_many_logs_are_swept_a_few_at_a_time_and_none_once_the_broker_stops(tmp_
 
 
 def test_settings_hold_from_when_they_change(tmp_path: Path) -> None:
-    kept = Kept(tmp_path, properties={"log.retention.check.interval.ms": "5000"})
+    kept = LogHarness(tmp_path, properties={"log.retention.check.interval.ms": "5000"})
     kept.manager.create(TP, TOPIC_ID, LogConfig(ottla_format="jafka", retention_ms=-1))
     append(kept.manager, b"one")
     kept.advance(6)
@@ -185,7 +194,7 @@ def test_the_copy_of_a_deleted_log_goes_with_it(tmp_path: Path) -> None:
 
 def test_jafkas_files_stay_where_they_are(tmp_path: Path) -> None:
     here, there = tmp_path / "here", tmp_path / "there"
-    kept = Kept(tmp_path, properties={"log.dirs": f"{here},{there}"})
+    kept = LogHarness(tmp_path, properties={"log.dirs": f"{here},{there}"})
     manager = kept.manager
     manager.directory_admin.move_to_directory(TP, str(here))
     manager.create(TP, TOPIC_ID, LogConfig())

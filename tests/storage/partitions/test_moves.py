@@ -23,7 +23,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.partitions.moves import RATE
-from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, Kept, make_batch, start_manager, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, LogHarness, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 1000
 DELAY_MS = 60_000
@@ -39,7 +39,7 @@ class TwoDirectories:
     def __init__(self, root: Path, *, rate: int | None = None, log: dict[str, Any] | None = None, **kept: Any) -> None:
         self.here, self.there = root / "here", root / "there"
         properties = {"log.dirs": f"{self.here},{self.there}"}
-        self.kept = Kept(root, properties=properties, **kept)
+        self.kept = LogHarness(root, properties=properties, **kept)
         self.manager = self.kept.manager
         self.settings = BrokerConfig.from_properties(properties)
         if rate is not None:
@@ -326,7 +326,7 @@ def crash(both: TwoDirectories) -> TwoDirectories:
         directory.release()
     again = TwoDirectories.__new__(TwoDirectories)
     again.here, again.there, again.settings = both.here, both.there, both.settings
-    again.kept = Kept(both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"})
+    again.kept = LogHarness(both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"})
     again.manager = again.kept.manager
     again.manager.create(TP, TOPIC_ID, log_config())
     return again

@@ -28,7 +28,7 @@ from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupReques
 from ottla.protocol.messages.streams_group_heartbeat import Endpoint, KeyValue, TaskIds, TaskOffset
 from ottla.testing.clock import ManualClock
 from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, names, prepare, settle, subtopology, topology
-from tests.support.wire import on_broker, open_room
+from tests.support.wire import on_broker, open_broker
 
 STANDBY = {**NO_DELAYS, "group.streams.num.standby.replicas": "1"}
 BOTH = {"0_0", "0_1"}
@@ -219,12 +219,12 @@ async def test_an_empty_group_changes_its_protocol_and_keeps_its_offsets(room):
 
 def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
     async def run(settings):
-        async with open_room(settings) as room:
+        async with open_broker(settings) as room:
             a, b = await first_member(room), Member(room, "b")
             await b.beat()
             await a.beat()
             before = await describe(room)
-        async with open_room(settings) as room, Admin(room.address) as admin:
+        async with open_broker(settings) as room, Admin(room.address) as admin:
             a.connection = b.connection = room
             await b.beat()
             assert await describe(room) == before
@@ -235,7 +235,7 @@ def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
             for member in a, b:
                 await member.beat(member_epoch=-1)
             assert await admin.groups.delete(["g"]) == {"g": None}
-        async with open_room(settings) as room, Admin(room.address) as admin:
+        async with open_broker(settings) as room, Admin(room.address) as admin:
             assert await admin.groups.list_groups() == []
 
     asyncio.run(run({**STANDBY, "log.dirs": str(tmp_path)}))

@@ -27,7 +27,7 @@ ResponseT = TypeVar("ResponseT", bound=Message)
 LISTENER = "PLAINTEXT"
 
 
-class Bench:
+class HandlerHarness:
     """One broker, and requests to it at any version."""
 
     def __init__(self, directory: Path, disk: ManualOffload | None = None, /, **settings: str) -> None:

@@ -86,7 +86,7 @@ from ottla.protocol.messages.unregister_controller import UnregisterControllerRe
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.testing.cluster import running_broker
 from tests.broker.harness import batch
-from tests.dialects.kafka.handlers.harness import LISTENER, Bench
+from tests.dialects.kafka.handlers.harness import LISTENER, HandlerHarness
 from tests.storage.harness import make_batch
 from tests.support.polling import until
 from tests.support.turns import start
@@ -95,13 +95,13 @@ UNKNOWN_TOPIC, INVALID_TOPIC, SECURITY_DISABLED, STORAGE_ERROR, NO_SUCH_DIRECTOR
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    bench = Bench(tmp_path)
+def bench(tmp_path: Path) -> HandlerHarness:
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic("a", 2, 1), NewTopic("b", 1, 1)])
     return bench
 
 
-def settled_with_failure(bench: Bench, module: Any, request: Any, version: int) -> Any:
+def settled_with_failure(bench: HandlerHarness, module: Any, request: Any, version: int) -> Any:
     """Return the answer to a request whose records never became durable."""
     responses = []
     start(module.handle(request, bench.context(version)), responses.append)
@@ -125,7 +125,7 @@ def user_credential() -> AlterUserScramCredentialsRequest:
 # -- log directories ----------------------------------------------------------------------------------------------
 
 
-def test_log_directories_have_the_sizes_of_what_was_appended(bench: Bench) -> None:
+def test_log_directories_have_the_sizes_of_what_was_appended(bench: HandlerHarness) -> None:
     records = batch(b"one", b"two")
     bench.broker.append(bench.broker.partition("a", 1), records)
     response = bench.ask(describe_log_dirs, DescribeLogDirsRequest(topics=None), 5)
@@ -143,11 +143,11 @@ def test_sizes_are_told_of_logs_that_are_not_open(tmp_path: Path) -> None:
     (tmp_path / "t-0" / "00000000000000000005.log").write_bytes(bytes(11))
     (tmp_path / "t-0" / "00000000000000000005.index").write_bytes(bytes(8))
     (tmp_path / ".kafka_cleanshutdown").touch()
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     assert bench.broker.administration.size_bytes(TopicPartition("t", 0)) == 111
 
 
-def test_partitions_that_are_not_here_are_left_out(bench: Bench) -> None:
+def test_partitions_that_are_not_here_are_left_out(bench: HandlerHarness) -> None:
     asked = [DescribableLogDirTopic(topic="b", partitions=[0, 7]), DescribableLogDirTopic(topic="nope", partitions=[0])]
     (directory,) = bench.ask(describe_log_dirs, DescribeLogDirsRequest(topics=asked), 4).results
     assert [(topic.name, [row.partition_index for row in topic.partitions]) for topic in directory.topics] == [
@@ -155,7 +155,7 @@ def test_partitions_that_are_not_here_are_left_out(bench: Bench) -> None:
     ]
 
 
-def test_a_log_is_kept_where_it_is(bench: Bench, tmp_path: Path) -> None:
+def test_a_log_is_kept_where_it_is(bench: HandlerHarness, tmp_path: Path) -> None:
     def ask(path: str, topic: str, number: int) -> int:
         asked = AlterReplicaLogDirTopic(name=topic, partitions=[number])
         request = AlterReplicaLogDirsRequest(dirs=[AlterReplicaLogDir(path=path, topics=[asked])])
@@ -169,7 +169,7 @@ def test_a_log_is_kept_where_it_is(bench: Bench, tmp_path: Path) -> None:
     assert ask("/nope", "nope", 0) == NO_SUCH_DIRECTORY
 
 
-def test_of_a_partition_that_is_asked_for_twice_the_last_directory_counts(bench: Bench) -> None:
+def test_of_a_partition_that_is_asked_for_twice_the_last_directory_counts(bench: HandlerHarness) -> None:
     (directory,) = bench.broker.administration.log_directories()
     asked = AlterReplicaLogDirTopic(name="a", partitions=[0, 0])
     request = AlterReplicaLogDirsRequest(
@@ -179,7 +179,7 @@ def test_of_a_partition_that_is_asked_for_twice_the_last_directory_counts(bench:
     assert [(row.partition_index, row.error_code) for row in topic.partitions] == [(0, NO_SUCH_DIRECTORY)]
 
 
-def test_producers_are_told_of_as_kafka_does(bench: Bench) -> None:
+def test_producers_are_told_of_as_kafka_does(bench: HandlerHarness) -> None:
     asked = [
         TopicRequest(name="a", partition_indexes=[0, 9]),
         TopicRequest(name="nope", partition_indexes=[0]),
@@ -194,7 +194,7 @@ def test_producers_are_told_of_as_kafka_does(bench: Bench) -> None:
 # -- leaders and replicas -----------------------------------------------------------------------------------------
 
 
-def test_no_election_is_needed(bench: Bench) -> None:
+def test_no_election_is_needed(bench: HandlerHarness) -> None:
     asked = [TopicPartitions(topic="a", partitions=[0, 9])]
     (topic,) = bench.ask(elect_leaders, ElectLeadersRequest(topic_partitions=asked), 2).replica_election_results
     assert [(row.partition_id, row.error_code) for row in topic.partition_result] == [(0, 84), (9, 3)]
@@ -202,13 +202,13 @@ def test_no_election_is_needed(bench: Bench) -> None:
     assert sorted((topic.topic, topic.partition_result) for topic in every) == [("a", []), ("b", [])]
 
 
-def test_an_unknown_kind_of_election_is_refused_unless_nobody_shall_be_elected(bench: Bench) -> None:
+def test_an_unknown_kind_of_election_is_refused_unless_nobody_shall_be_elected(bench: HandlerHarness) -> None:
     assert bench.ask(elect_leaders, ElectLeadersRequest(election_type=7, topic_partitions=[]), 2).error_code == 0
     refused = bench.ask(elect_leaders, ElectLeadersRequest(election_type=7, topic_partitions=None), 2)
     assert (refused.error_code, refused.replica_election_results) == (42, [])
 
 
-def test_partitions_stay_where_they_are(bench: Bench) -> None:
+def test_partitions_stay_where_they_are(bench: HandlerHarness) -> None:
     asked = ReassignableTopic(
         name="a",
         partitions=[ReassignablePartition(partition_index=0, replicas=[1]), ReassignablePartition(partition_index=1)],
@@ -224,7 +224,7 @@ def test_partitions_stay_where_they_are(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-def test_the_quorum_is_shown_to_whoever_asks_for_it_alone(bench: Bench, version: int) -> None:
+def test_the_quorum_is_shown_to_whoever_asks_for_it_alone(bench: HandlerHarness, version: int) -> None:
     def ask(*partitions: int) -> Any:
         rows = [DescribeQuorumRequestPartitionData(partition_index=number) for number in partitions]
         topic = DescribeQuorumRequestTopicData(topic_name="__cluster_metadata", partitions=rows)
@@ -238,7 +238,7 @@ def test_the_quorum_is_shown_to_whoever_asks_for_it_alone(bench: Bench, version:
     assert ask().topics[0].partitions == []
 
 
-def test_features_are_updated_and_named_where_kafka_names_them(bench: Bench) -> None:
+def test_features_are_updated_and_named_where_kafka_names_them(bench: HandlerHarness) -> None:
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=1, upgrade_type=2)
     same = FeatureUpdateKey(feature="metadata.version", max_version_level=33)
     response = bench.ask(update_features, UpdateFeaturesRequest(feature_updates=[update, same]), 1)
@@ -248,19 +248,19 @@ def test_features_are_updated_and_named_where_kafka_names_them(bench: Bench) -> 
     assert bench.broker.metadata.features["transaction.version"] == 1
 
 
-def test_a_feature_is_only_looked_at_where_that_was_asked(bench: Bench) -> None:
+def test_a_feature_is_only_looked_at_where_that_was_asked(bench: HandlerHarness) -> None:
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=0, upgrade_type=2)
     bench.ask(update_features, UpdateFeaturesRequest(feature_updates=[update], validate_only=True), 2)
     assert bench.broker.metadata.features["transaction.version"] == 2
 
 
 @pytest.mark.parametrize(("allowed", "code"), [(False, 95), (True, 0)])
-def test_the_first_version_allows_downgrades_with_a_flag(bench: Bench, allowed: bool, code: int) -> None:
+def test_the_first_version_allows_downgrades_with_a_flag(bench: HandlerHarness, allowed: bool, code: int) -> None:
     update = FeatureUpdateKey(feature="transaction.version", max_version_level=1, allow_downgrade=allowed)
     assert bench.ask(update_features, UpdateFeaturesRequest(feature_updates=[update]), 0).error_code == code
 
 
-def test_nodes_and_voters_stay(bench: Bench) -> None:
+def test_nodes_and_voters_stay(bench: HandlerHarness) -> None:
     assert bench.ask(unregister_broker, UnregisterBrokerRequest(broker_id=9), 0).error_code == 102
     assert bench.ask(unregister_broker, UnregisterBrokerRequest(broker_id=1), 0).error_code == 42
     assert bench.ask(unregister_controller, UnregisterControllerRequest(controller_id=9), 0).error_code == 136
@@ -273,7 +273,7 @@ def test_nodes_and_voters_stay(bench: Bench) -> None:
 # -- users, quotas, rules -----------------------------------------------------------------------------------------
 
 
-def test_a_quota_is_set_and_found(bench: Bench) -> None:
+def test_a_quota_is_set_and_found(bench: HandlerHarness) -> None:
     (row,) = bench.ask(alter_client_quotas, user_quota(5.0), 1).entries
     assert (row.error_code, row.error_message) == (0, None)
     asked = DescribeClientQuotasRequest(components=[ComponentData(entity_type="user", match_type=0, match="u")])
@@ -281,14 +281,14 @@ def test_a_quota_is_set_and_found(bench: Bench) -> None:
     assert [(value.key, value.value) for value in entry.values] == [("producer_byte_rate", 5.0)]
 
 
-def test_a_credential_is_set_and_described_without_its_secret(bench: Bench) -> None:
+def test_a_credential_is_set_and_described_without_its_secret(bench: HandlerHarness) -> None:
     (row,) = bench.ask(alter_user_scram_credentials, user_credential(), 0).results
     assert (row.user, row.error_code) == ("u", 0)
     (user,) = bench.ask(describe_user_scram_credentials, DescribeUserScramCredentialsRequest(users=None), 0).results
     assert [(one.mechanism, one.iterations) for one in user.credential_infos] == [(1, 4096)]
 
 
-def test_what_never_became_durable_is_told_so(bench: Bench) -> None:
+def test_what_never_became_durable_is_told_so(bench: HandlerHarness) -> None:
     assert settled_with_failure(bench, alter_client_quotas, user_quota(5.0), 1).entries[0].error_code == STORAGE_ERROR
     scram = settled_with_failure(bench, alter_user_scram_credentials, user_credential(), 0)
     assert [(row.user, row.error_code) for row in scram.results] == [("u", STORAGE_ERROR)]
@@ -297,7 +297,7 @@ def test_what_never_became_durable_is_told_so(bench: Bench) -> None:
     assert features.error_code == STORAGE_ERROR
 
 
-def test_rules_need_an_authorizer(bench: Bench) -> None:
+def test_rules_need_an_authorizer(bench: HandlerHarness) -> None:
     context = bench.context(2)
     described = bench.begin(
         acls.describe(DescribeAclsRequest(resource_type_filter=2, operation=3, permission_type=3), context)
@@ -311,7 +311,7 @@ def test_rules_need_an_authorizer(bench: Bench) -> None:
     assert [row.error_code for row in deleted.filter_results] == [SECURITY_DISABLED]
 
 
-def test_rules_of_no_kind_end_the_connection(bench: Bench) -> None:
+def test_rules_of_no_kind_end_the_connection(bench: HandlerHarness) -> None:
     context = bench.context(2)
     with pytest.raises(CloseConnection):
         bench.begin(acls.describe(DescribeAclsRequest(), context))
@@ -322,7 +322,7 @@ def test_rules_of_no_kind_end_the_connection(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("version", "requester"), [(2, ""), (3, "ANONYMOUS")])
-def test_nobody_gets_a_token(bench: Bench, version: int, requester: str) -> None:
+def test_nobody_gets_a_token(bench: HandlerHarness, version: int, requester: str) -> None:
     response = bench.begin(delegation_tokens.create(CreateDelegationTokenRequest(), bench.context(version)))
     assert (response.error_code, response.principal_name, response.token_requester_principal_name) == (
         64,
@@ -334,7 +334,7 @@ def test_nobody_gets_a_token(bench: Bench, version: int, requester: str) -> None
 # -- telemetry ----------------------------------------------------------------------------------------------------
 
 
-def test_telemetry_is_answered_and_not_announced(bench: Bench) -> None:
+def test_telemetry_is_answered_and_not_announced(bench: HandlerHarness) -> None:
     found = bench.ask(get_telemetry_subscriptions, GetTelemetrySubscriptionsRequest(), 0)
     assert (found.error_code, found.requested_metrics) == (0, [])
     push = PushTelemetryRequest(

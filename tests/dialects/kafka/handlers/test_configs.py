@@ -23,7 +23,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
     IncrementalAlterConfigsRequest,
 )
 from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 TOPIC, BROKER, LOGGER, METRICS, GROUP = 2, 4, 8, 16, 32
 NONE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST = 0, 3, 35, 42
@@ -31,8 +31,8 @@ SET = 0
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    bench = Bench(tmp_path)
+def bench(tmp_path: Path) -> HandlerHarness:
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic("t", 1, 1)])
     return bench
 
@@ -43,7 +43,7 @@ def setting(resource_type: int, name: str, key: str, value: str) -> IncrementalA
     return IncrementalAlterConfigsRequest(resources=[resource])
 
 
-def described(bench: Bench, resource_type: int, name: str, key: str) -> tuple[str | None, int]:
+def described(bench: HandlerHarness, resource_type: int, name: str, key: str) -> tuple[str | None, int]:
     """The value of one setting and its source."""
     resource = DescribeConfigsResource(resource_type=resource_type, resource_name=name, configuration_keys=[key])
     (result,) = bench.ask(describe_configs, DescribeConfigsRequest(resources=[resource]), 4).results
@@ -51,19 +51,19 @@ def described(bench: Bench, resource_type: int, name: str, key: str) -> tuple[st
     return row.value, row.config_source
 
 
-def test_a_topics_setting_reaches_its_log_and_its_description(bench: Bench) -> None:
+def test_a_topics_setting_reaches_its_log_and_its_description(bench: HandlerHarness) -> None:
     bench.ask(incremental_alter_configs, setting(TOPIC, "t", "retention.ms", "5000"), 1)
     assert described(bench, TOPIC, "t", "retention.ms") == ("5000", 1)
     assert bench.broker.partition("t", 0).config.retention_ms == 5_000
 
 
-def test_a_setting_of_all_brokers_reaches_topics_that_set_nothing(bench: Bench) -> None:
+def test_a_setting_of_all_brokers_reaches_topics_that_set_nothing(bench: HandlerHarness) -> None:
     bench.ask(incremental_alter_configs, setting(BROKER, "", "log.retention.ms", "7000"), 1)
     assert described(bench, TOPIC, "t", "retention.ms") == ("7000", 3)
     assert bench.broker.partition("t", 0).config.retention_ms == 7_000
 
 
-def test_validating_changes_nothing(bench: Bench) -> None:
+def test_validating_changes_nothing(bench: HandlerHarness) -> None:
     request = setting(TOPIC, "t", "retention.ms", "5000")
     request.validate_only = True
     (row,) = bench.begin(incremental_alter_configs.handle(request, bench.context(1))).responses
@@ -71,7 +71,7 @@ def test_validating_changes_nothing(bench: Bench) -> None:
     assert described(bench, TOPIC, "t", "retention.ms")[1] == 5
 
 
-def test_the_older_request_replaces_what_was_set(bench: Bench) -> None:
+def test_the_older_request_replaces_what_was_set(bench: HandlerHarness) -> None:
     bench.ask(incremental_alter_configs, setting(TOPIC, "t", "retention.ms", "5000"), 1)
     config = replacing.AlterableConfig(name="segment.ms", value="9000")
     resource = replacing.AlterConfigsResource(resource_type=TOPIC, resource_name="t", configs=[config])
@@ -80,13 +80,13 @@ def test_the_older_request_replaces_what_was_set(bench: Bench) -> None:
     assert described(bench, TOPIC, "t", "retention.ms")[1] == 5
 
 
-def test_an_unknown_topic_has_no_settings(bench: Bench) -> None:
+def test_an_unknown_topic_has_no_settings(bench: HandlerHarness) -> None:
     resource = DescribeConfigsResource(resource_type=TOPIC, resource_name="nope", configuration_keys=None)
     (result,) = bench.ask(describe_configs, DescribeConfigsRequest(resources=[resource]), 4).results
     assert (result.error_code, result.error_message, result.configs) == (UNKNOWN_TOPIC, "", [])
 
 
-def test_every_setting_of_the_broker_can_be_described_with_a_sentence(bench: Bench) -> None:
+def test_every_setting_of_the_broker_can_be_described_with_a_sentence(bench: HandlerHarness) -> None:
     resource = DescribeConfigsResource(resource_type=BROKER, resource_name="1", configuration_keys=None)
     request = DescribeConfigsRequest(resources=[resource], include_synonyms=True, include_documentation=True)
     (result,) = bench.ask(describe_configs, request, 4).results
@@ -103,7 +103,7 @@ def _quiet() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_quiet")
-def test_levels_of_loggers_are_set_here_and_other_settings_recorded_in_one_request(bench: Bench) -> None:
+def test_levels_of_loggers_are_set_here_and_other_settings_recorded_in_one_request(bench: HandlerHarness) -> None:
     request = IncrementalAlterConfigsRequest(
         resources=[
             *setting(LOGGER, "1", "root", "ERROR").resources,
@@ -117,14 +117,14 @@ def test_levels_of_loggers_are_set_here_and_other_settings_recorded_in_one_reque
     assert described(bench, TOPIC, "t", "retention.ms") == ("5000", 1)
 
 
-def test_levels_of_loggers_cannot_be_replaced_as_a_whole(bench: Bench) -> None:
+def test_levels_of_loggers_cannot_be_replaced_as_a_whole(bench: HandlerHarness) -> None:
     config = replacing.AlterableConfig(name="root", value="ERROR")
     resource = replacing.AlterConfigsResource(resource_type=LOGGER, resource_name="1", configs=[config])
     (row,) = bench.ask(alter_configs, replacing.AlterConfigsRequest(resources=[resource]), 2).responses
     assert row.error_code == 42
 
 
-def test_a_loggers_documentation_is_empty_and_not_missing(bench: Bench) -> None:
+def test_a_loggers_documentation_is_empty_and_not_missing(bench: HandlerHarness) -> None:
     resource = DescribeConfigsResource(resource_type=LOGGER, resource_name="01", configuration_keys=None)
     for include in (False, True):
         request = DescribeConfigsRequest(resources=[resource], include_documentation=include)
@@ -132,7 +132,7 @@ def test_a_loggers_documentation_is_empty_and_not_missing(bench: Bench) -> None:
         assert {row.documentation for row in result.configs} == {""}
 
 
-def test_resources_are_listed_by_type_and_without_types_all_of_them(bench: Bench) -> None:
+def test_resources_are_listed_by_type_and_without_types_all_of_them(bench: HandlerHarness) -> None:
     bench.ask(incremental_alter_configs, setting(METRICS, "m", "interval.ms", "60000"), 1)
     bench.ask(incremental_alter_configs, setting(GROUP, "g", "consumer.session.timeout.ms", "50000"), 1)
 
@@ -145,13 +145,13 @@ def test_resources_are_listed_by_type_and_without_types_all_of_them(bench: Bench
     assert listed(1) == [("t", TOPIC), ("1", BROKER), ("1", LOGGER), ("m", METRICS), ("g", GROUP)]
 
 
-def test_an_unknown_type_cannot_be_listed(bench: Bench) -> None:
+def test_an_unknown_type_cannot_be_listed(bench: HandlerHarness) -> None:
     response = bench.ask(list_config_resources, ListConfigResourcesRequest(resource_types=[TOPIC, 77]), 1)
     assert (response.error_code, response.config_resources) == (UNSUPPORTED_VERSION, [])
 
 
 @pytest.mark.parametrize("resource_type", [0, 1, 3, 127, -1])
-def test_a_type_that_does_not_exist_refuses_the_whole_request(bench: Bench, resource_type: int) -> None:
+def test_a_type_that_does_not_exist_refuses_the_whole_request(bench: HandlerHarness, resource_type: int) -> None:
     resources = [
         DescribeConfigsResource(resource_type=TOPIC, resource_name="t", configuration_keys=None),
         DescribeConfigsResource(resource_type=resource_type, resource_name="t", configuration_keys=None),

@@ -11,7 +11,7 @@ from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import delete_records
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import make_batch
 
 NONE, OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC, INVALID_TOPIC, POLICY_VIOLATION = 0, 1, 3, 17, 44
@@ -19,8 +19,8 @@ Row = tuple[str, int, int, int]
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    bench = Bench(tmp_path)
+def bench(tmp_path: Path) -> HandlerHarness:
+    bench = HandlerHarness(tmp_path)
     policies = {"plain": "delete", "compacted": "compact", "both": "compact,delete", "kept": ""}
     for name, policy in policies.items():
         bench.controller.create_topics([NewTopic(name, 2, 1, configs=[("cleanup.policy", policy)])])
@@ -28,7 +28,7 @@ def bench(tmp_path: Path) -> Bench:
     return bench
 
 
-def delete(bench: Bench, *asked: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
+def delete(bench: HandlerHarness, *asked: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
     """Ask with a topic of its own for each partition; the rows as (topic, partition, low watermark, error)."""
     topics = [
         DeleteRecordsTopic(name=name, partitions=[DeleteRecordsPartition(partition_index=number, offset=offset)])
@@ -42,20 +42,20 @@ def delete(bench: Bench, *asked: tuple[str, int, int], timeout_ms: int = 5000) -
     ]
 
 
-def test_topics_that_stand_twice_get_one_row_and_of_a_partition_the_last_counts(bench: Bench) -> None:
+def test_topics_that_stand_twice_get_one_row_and_of_a_partition_the_last_counts(bench: HandlerHarness) -> None:
     assert delete(bench, ("plain", 0, 9), ("plain", 1, 0), ("plain", 0, 2)) == [
         ("plain", 0, 2, NONE),
         ("plain", 1, 0, NONE),
     ]
 
 
-def test_a_topic_without_partitions_gets_no_row(bench: Bench) -> None:
+def test_a_topic_without_partitions_gets_no_row(bench: HandlerHarness) -> None:
     request = DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="plain")], timeout_ms=5000)
     assert bench.ask(delete_records, request, 2).topics == []
 
 
 @pytest.mark.parametrize("timeout_ms", [0, -1])
-def test_the_timeout_does_not_matter(bench: Bench, timeout_ms: int) -> None:
+def test_the_timeout_does_not_matter(bench: HandlerHarness, timeout_ms: int) -> None:
     assert delete(bench, ("plain", 0, 1), timeout_ms=timeout_ms) == [("plain", 0, 1, NONE)]
 
 
@@ -75,17 +75,17 @@ def test_the_timeout_does_not_matter(bench: Bench, timeout_ms: int) -> None:
         ("__cluster_metadata", 0, -1, UNKNOWN_TOPIC),
     ],
 )
-def test_one_partition(bench: Bench, topic: str, offset: int, low_watermark: int, error: int) -> None:
+def test_one_partition(bench: HandlerHarness, topic: str, offset: int, low_watermark: int, error: int) -> None:
     assert delete(bench, (topic, 0, offset)) == [(topic, 0, low_watermark, error)]
 
 
-def test_records_of_the_brokers_own_topics_stay(bench: Bench) -> None:
+def test_records_of_the_brokers_own_topics_stay(bench: HandlerHarness) -> None:
     run_to_completion(bench.controller.auto_create_topics_in_steps(["__consumer_offsets"]))
     assert delete(bench, ("__consumer_offsets", 0, 0)) == [("__consumer_offsets", 0, -1, INVALID_TOPIC)]
     assert delete(bench, ("__consumer_offsets", 99, 0)) == [("__consumer_offsets", 99, -1, UNKNOWN_TOPIC)]
 
 
-def test_a_change_of_policy_counts_at_once(bench: Bench) -> None:
+def test_a_change_of_policy_counts_at_once(bench: HandlerHarness) -> None:
     run_to_completion(
         bench.broker.administration.alter_configs([ConfigAlteration(2, "compacted", [("cleanup.policy", 0, "delete")])])
     )

@@ -17,7 +17,7 @@ from ottla.errors import FencedLeaderEpoch, KafkaStorageError, TopicAuthorizatio
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages import fetch as messages
 from tests.broker.harness import batch
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
 from tests.support.wire import batches_of, fetch_request
 
@@ -50,7 +50,7 @@ class Consumer:
     """Fetches topic `t` through the handler."""
 
     def __init__(self, directory, partitions=3):
-        self.bench = Bench(directory)
+        self.bench = HandlerHarness(directory)
         self.broker = self.bench.broker
         self.bench.controller.create_topics([NewTopic("t", partitions, 1)])
         self.log = ObservedLog(self.broker.partition("t", 0)._log)

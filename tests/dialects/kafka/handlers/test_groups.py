@@ -49,7 +49,7 @@ from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequestTopics,
 )
 from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import finish
 
 NOT_COORDINATOR = 16
@@ -60,14 +60,14 @@ UNKNOWN_TOPIC_ID = 100
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
+def bench(tmp_path: Path) -> HandlerHarness:
     """A broker with a topic of two partitions, where nobody asked for a coordinator yet."""
-    bench = Bench(tmp_path, offsets_topic_num_partitions="3")
+    bench = HandlerHarness(tmp_path, offsets_topic_num_partitions="3")
     bench.controller.create_topics([NewTopic("t", 2, 1)])
     return bench
 
 
-def coordinate(bench: Bench) -> None:
+def coordinate(bench: HandlerHarness) -> None:
     bench.ask(find_coordinator, FindCoordinatorRequest(key_type=0, coordinator_keys=["g"]), 4)
 
 
@@ -82,7 +82,7 @@ def joining(**said: str) -> JoinGroupRequest:
     )
 
 
-def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench) -> None:
+def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: HandlerHarness) -> None:
     request = FindCoordinatorRequest(key_type=0, coordinator_keys=["g"])
     responses = []
     bench.broker.time_slices.run(find_coordinator.handle(request, bench.context(4)), responses.append, pytest.fail)
@@ -103,7 +103,7 @@ def test_looking_for_a_coordinator_makes_the_topic_and_waits_for_it(bench: Bench
     assert (again.error_code, again.node_id, again.host, again.port) == (0, 1, "localhost", 9092)
 
 
-def test_before_that_everybody_is_sent_to_look(bench: Bench) -> None:
+def test_before_that_everybody_is_sent_to_look(bench: HandlerHarness) -> None:
     codes = {
         "join": bench.ask(join_group, joining(), 9).error_code,
         "sync": bench.ask(sync_group, SyncGroupRequest(group_id="g"), 4).error_code,
@@ -118,7 +118,7 @@ def test_before_that_everybody_is_sent_to_look(bench: Bench) -> None:
     assert bench.ask(list_groups, ListGroupsRequest(), 5).groups == []
 
 
-def test_a_session_timeout_that_is_not_allowed_is_told_before_that(bench: Bench) -> None:
+def test_a_session_timeout_that_is_not_allowed_is_told_before_that(bench: HandlerHarness) -> None:
     request = joining()
     request.session_timeout_ms, request.member_id = 1, "m"
     answer = bench.ask(join_group, request, 9)
@@ -128,7 +128,7 @@ def test_a_session_timeout_that_is_not_allowed_is_told_before_that(bench: Bench)
     assert (answer.error_code, answer.member_id) == (NOT_COORDINATOR, "")
 
 
-def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(bench: Bench) -> None:
+def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(bench: HandlerHarness) -> None:
     coordinate(bench)
     answer = join_group.handle(joining(group_instance_id="i"), bench.context(5))
     bench.advance(3)  # the delay of the first generation is over
@@ -146,7 +146,7 @@ def test_a_group_between_two_generations_shows_what_was_assigned_in_the_first(be
     assert shown == {"i": b"all", "another": b""}
 
 
-def test_a_cluster_without_consumer_groups_describes_none(bench: Bench) -> None:
+def test_a_cluster_without_consumer_groups_describes_none(bench: HandlerHarness) -> None:
     """Where `group.version` is 0, the answer is not that the group is unknown."""
     run_to_completion(bench.broker.administration.update_features([FeatureUpdate("group.version", 0, SAFE_DOWNGRADE)]))
     request = ConsumerGroupDescribeRequest(group_ids=["g", ""])
@@ -159,13 +159,13 @@ def committing(*partitions: int, offset: int = 5) -> OffsetCommitRequest:
     return OffsetCommitRequest(group_id="g", topics=[OffsetCommitRequestTopic(name="t", partitions=rows)])
 
 
-def test_what_is_wrong_with_a_partition_is_said_of_it_alone(bench: Bench) -> None:
+def test_what_is_wrong_with_a_partition_is_said_of_it_alone(bench: HandlerHarness) -> None:
     coordinate(bench)
     rows = bench.ask(offset_commit, committing(0, 2, -1, 1), 9).topics[0].partitions
     assert [(row.partition_index, row.error_code) for row in rows] == [(0, 0), (2, 3), (-1, 3), (1, 0)]
 
 
-def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: Bench) -> None:
+def test_more_offsets_than_groups_have_are_committed_by_several_batches(bench: HandlerHarness) -> None:
     """What keeps a later batch from being committed is said of its partitions; the earlier ones stand."""
     coordinate(bench)
     request = committing(*([0] * OFFSETS_PER_STEP), *([2] * 10), *([1] * OFFSETS_PER_STEP), offset=7)
@@ -187,7 +187,7 @@ def codes_of(answer: Settled) -> list[int]:
     return [row.error_code for row in response.topics[0].partitions]
 
 
-def test_a_topic_is_known_by_its_id_from_version_10_on(bench: Bench) -> None:
+def test_a_topic_is_known_by_its_id_from_version_10_on(bench: HandlerHarness) -> None:
     coordinate(bench)
     topic = bench.broker.find_topic("t")
     assert topic is not None
@@ -202,7 +202,7 @@ def test_a_topic_is_known_by_its_id_from_version_10_on(bench: Bench) -> None:
         assert (answer.error_code, answer.topics[0].partitions[0].error_code) == (0, code)
 
 
-def test_offsets_of_topics_that_are_gone_are_left_out_where_ids_are_wanted(bench: Bench) -> None:
+def test_offsets_of_topics_that_are_gone_are_left_out_where_ids_are_wanted(bench: HandlerHarness) -> None:
     """They stay until the deletion of their topic reaches the group."""
     coordinate(bench)
     bench.ask(offset_commit, committing(0), 9)
@@ -211,7 +211,7 @@ def test_offsets_of_topics_that_are_gone_are_left_out_where_ids_are_wanted(bench
     assert bench.ask(offset_fetch, everything, 10).groups[0].topics == []
 
 
-def test_a_group_level_error_stands_where_the_version_has_a_place_for_it(bench: Bench) -> None:
+def test_a_group_level_error_stands_where_the_version_has_a_place_for_it(bench: HandlerHarness) -> None:
     """KAFKA-19246: in version 1 that is every partition."""
     asked = [OffsetFetchRequestTopic(name="t", partition_indexes=[0, 1])]
     first = bench.ask(offset_fetch, OffsetFetchRequest(group_id="g", topics=asked), 1)
@@ -226,13 +226,13 @@ def test_a_group_level_error_stands_where_the_version_has_a_place_for_it(bench: 
     ]
 
 
-def test_asking_for_no_group_is_answered_with_none(bench: Bench) -> None:
+def test_asking_for_no_group_is_answered_with_none(bench: HandlerHarness) -> None:
     coordinate(bench)
     assert bench.ask(offset_fetch, OffsetFetchRequest(groups=[]), 8).groups == []
     assert bench.ask(delete_groups, DeleteGroupsRequest(groups_names=[]), 2).results == []
 
 
-def test_who_waits_is_sent_away_when_the_server_stops(bench: Bench) -> None:
+def test_who_waits_is_sent_away_when_the_server_stops(bench: HandlerHarness) -> None:
     coordinate(bench)
     answer = join_group.handle(joining(group_instance_id="i"), bench.context(5))
     assert answer.finish_now is not None
@@ -242,7 +242,7 @@ def test_who_waits_is_sent_away_when_the_server_stops(bench: Bench) -> None:
     bench.broker.groups.shards.close()  # an answer that comes now has nowhere to go
 
 
-def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(bench: Bench) -> None:
+def test_who_waits_is_sent_away_when_the_topic_of_the_groups_is_deleted(bench: HandlerHarness) -> None:
     coordinate(bench)
     answer = join_group.handle(joining(group_instance_id="i"), bench.context(5))
     bench.controller.delete_topics([TopicReference(name="__consumer_offsets")])

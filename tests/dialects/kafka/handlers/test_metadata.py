@@ -7,12 +7,12 @@ from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.dialects.kafka.handlers import create_partitions, metadata, metadata_cache
 from ottla.protocol.messages.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from ottla.protocol.messages.metadata import MetadataRequest
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 
 
 @pytest.fixture
 def bench(tmp_path):
-    bench = Bench(tmp_path)
+    bench = HandlerHarness(tmp_path)
     bench.controller.create_topics([NewTopic("a", 2, 1), NewTopic("b", 1, 1)])
     return bench
 

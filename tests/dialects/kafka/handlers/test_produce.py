@@ -14,10 +14,10 @@ from ottla.records.batch import BATCH_LENGTH_AT, MAGIC_AT
 from ottla.records.compression import Codec
 from ottla.testing.cluster import running_broker
 from tests.dialects.kafka import conversation
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import ManualOffload
 from tests.support.batches import batch
-from tests.support.wire import ACKS_ALL, NONE, Peer, Room, fetch_request, on_broker
+from tests.support.wire import ACKS_ALL, NONE, Peer, WireBroker, fetch_request, on_broker
 
 CORRUPT_MESSAGE = 2
 INVALID_REQUIRED_ACKS = 21
@@ -37,7 +37,7 @@ def test_a_batch_for_a_log_that_cannot_be_opened_is_answered(
 
     async def scenario(*, is_damaged: bool) -> None:
         async with running_broker({"log.dirs": str(tmp_path)}) as running:
-            room = Room(running.address, await Peer.connect(running.address), running)
+            room = WireBroker(running.address, await Peer.connect(running.address), running)
             if not is_damaged:
                 await room.create("t", configs={"cleanup.policy": "compact"})
                 await room.append("t", b"v", keys=[b"k"])
@@ -116,7 +116,7 @@ def request_for(topic: str, kinds: str, *, acks: int, is_topic_repeated: bool = 
 @pytest.mark.parametrize("acks", [1, ACKS_ALL])
 @on_broker()
 async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
-    room: Room, acks: int, is_topic_repeated: bool
+    room: WireBroker, acks: int, is_topic_repeated: bool
 ) -> None:
     for number, (kinds, code, kept) in enumerate(SEVERAL_AND_WHAT_KAFKA_SAYS):
         topic = f"t{number}"
@@ -135,7 +135,7 @@ async def test_a_partition_that_is_named_several_times_gets_kafkas_answer(
 )
 @on_broker()
 async def test_an_earlier_error_ends_the_connection_of_who_wants_no_answer(
-    room: Room, kinds: str, is_ended: bool
+    room: WireBroker, kinds: str, is_ended: bool
 ) -> None:
     await room.create("t")
     peer = await room.connect()
@@ -148,7 +148,7 @@ async def test_an_earlier_error_ends_the_connection_of_who_wants_no_answer(
 
 
 @on_broker()
-async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: Room) -> None:
+async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: WireBroker) -> None:
     await room.create("t")
 
     codes = []
@@ -163,7 +163,7 @@ async def test_an_earlier_error_of_the_request_comes_before_wrong_acks(room: Roo
 @pytest.mark.parametrize("acks", [1, -1])
 def test_a_record_is_flushed_and_visible_before_it_is_acknowledged(tmp_path, acks):
     disk = ManualOffload()
-    bench = Bench(tmp_path, disk)
+    bench = HandlerHarness(tmp_path, disk)
     bench.controller.create_topics([NewTopic(conversation.TOPIC, 1, 1)])
     talk = conversation.Conversation(bench)
 

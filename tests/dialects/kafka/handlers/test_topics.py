@@ -19,7 +19,7 @@ from ottla.protocol.messages.create_topics import (
     CreateTopicsResponse,
 )
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from tests.dialects.kafka.handlers.harness import Bench
+from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.support.turns import start
 
 NONE, TIMED_OUT, INVALID_REQUEST, POLICY_VIOLATION, STORAGE_ERROR, DELETION_DISABLED = 0, 7, 42, 44, 56, 73
@@ -33,11 +33,11 @@ def creation(
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> HandlerHarness:
+    return HandlerHarness(tmp_path)
 
 
-def test_a_creation_is_answered_when_it_is_durable(bench: Bench) -> None:
+def test_a_creation_is_answered_when_it_is_durable(bench: HandlerHarness) -> None:
     responses = []
     start(create_topics.handle(creation("t"), bench.context(7)), responses.append)
     assert bench.broker.find_topic("t") is not None, "it is there at once"
@@ -46,7 +46,7 @@ def test_a_creation_is_answered_when_it_is_durable(bench: Bench) -> None:
     assert isinstance(responses[0], CreateTopicsResponse)
 
 
-def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench: Bench) -> None:
+def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench: HandlerHarness) -> None:
     responses = []
     start(create_topics.handle(creation("t", "u"), bench.context(7)), responses.append)
     bench.store.tickets[-1].settle(KafkaStorageError("the disk is gone"))
@@ -54,7 +54,7 @@ def test_a_creation_that_cannot_be_written_is_a_storage_error_in_every_row(bench
     assert [row.error_code for row in response.topics] == [STORAGE_ERROR, STORAGE_ERROR]
 
 
-def test_settings_are_answered_as_they_were_written_with_their_source(bench: Bench) -> None:
+def test_settings_are_answered_as_they_were_written_with_their_source(bench: HandlerHarness) -> None:
     request = creation("t")
     request.topics[0].configs = [CreatableTopicConfig(name="cleanup.policy", value=" compact , delete ")]
     (row,) = bench.ask(create_topics, request, 7).topics
@@ -75,21 +75,23 @@ def test_settings_are_answered_as_they_were_written_with_their_source(bench: Ben
         ((), []),
     ],
 )
-def test_a_timeout_that_is_over_creates_nothing(bench: Bench, names: tuple[str, ...], codes: list[int]) -> None:
+def test_a_timeout_that_is_over_creates_nothing(
+    bench: HandlerHarness, names: tuple[str, ...], codes: list[int]
+) -> None:
     """Seen on a running 4.4.0: rows that fail before the controller is asked are told so."""
     response = bench.ask(create_topics, creation(*names, timeout_ms=0), 7)
     assert [row.error_code for row in response.topics] == codes
     assert list(bench.broker.image.topic_names()) == []
 
 
-def test_a_creation_that_is_too_large_is_refused_row_by_row(bench: Bench) -> None:
+def test_a_creation_that_is_too_large_is_refused_row_by_row(bench: HandlerHarness) -> None:
     response = bench.ask(create_topics, creation("m1", "m2", num_partitions=6_000, validate_only=True), 7)
     assert [row.error_code for row in response.topics] == [POLICY_VIOLATION, POLICY_VIOLATION]
 
 
 @pytest.mark.parametrize(("version", "code"), [(2, INVALID_REQUEST), (3, DELETION_DISABLED), (6, DELETION_DISABLED)])
 def test_deletion_can_be_forbidden(tmp_path: Path, version: int, code: int) -> None:
-    bench = Bench(tmp_path, delete_topic_enable="false")
+    bench = HandlerHarness(tmp_path, delete_topic_enable="false")
     bench.ask(create_topics, creation("t"), 7)
     request = DeleteTopicsRequest(topic_names=["t"], topics=[DeleteTopicState(name="t")], timeout_ms=1_000)
     (row,) = bench.ask(delete_topics, request, version).responses
@@ -97,7 +99,7 @@ def test_deletion_can_be_forbidden(tmp_path: Path, version: int, code: int) -> N
     assert bench.broker.find_topic("t") is not None
 
 
-def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(bench: Bench) -> None:
+def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(bench: HandlerHarness) -> None:
     bench.ask(create_topics, creation("t"), 7)
     request = DeleteTopicsRequest(topics=[DeleteTopicState(name="t")], timeout_ms=0)
     (row,) = bench.ask(delete_topics, request, 6).responses
@@ -105,14 +107,14 @@ def test_a_deletion_whose_timeout_is_over_deletes_nothing_and_says_no_more(bench
     assert bench.broker.find_topic("t") is not None
 
 
-def test_a_deleted_topic_is_gone_for_everybody(bench: Bench) -> None:
+def test_a_deleted_topic_is_gone_for_everybody(bench: HandlerHarness) -> None:
     bench.ask(create_topics, creation("t"), 7)
     (row,) = bench.ask(delete_topics, DeleteTopicsRequest(topic_names=["t"], timeout_ms=1_000), 5).responses
     assert row.error_code == NONE
     assert bench.broker.find_topic("t") is None
 
 
-def test_growth_reaches_the_partitions_that_are_served(bench: Bench) -> None:
+def test_growth_reaches_the_partitions_that_are_served(bench: HandlerHarness) -> None:
     bench.ask(create_topics, creation("t"), 7)
     request = CreatePartitionsRequest(
         topics=[CreatePartitionsTopic(name="t", count=3, assignments=None)], timeout_ms=1_000
@@ -125,7 +127,7 @@ def test_growth_reaches_the_partitions_that_are_served(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("counts", "code"), [([3], TIMED_OUT), ([3, 4], INVALID_REQUEST)])
-def test_growth_whose_timeout_is_over(bench: Bench, counts: list[int], code: int) -> None:
+def test_growth_whose_timeout_is_over(bench: HandlerHarness, counts: list[int], code: int) -> None:
     bench.ask(create_topics, creation("t"), 7)
     topics = [CreatePartitionsTopic(name="t", count=count, assignments=None) for count in counts]
     (row,) = bench.ask(create_partitions, CreatePartitionsRequest(topics=topics, timeout_ms=0), 3).results
