@@ -156,7 +156,7 @@ $(LIBRDKAFKA)/configure: tests/interop/suites/librdkafka.sha256
 		sha256sum --quiet -c $(CURDIR)/$< && tar -xzmf *.tgz --strip-components=3 package/deps/librdkafka
 
 $(LIBRDKAFKA)/tests/test-runner: $(LIBRDKAFKA)/configure
-	@cd $(LIBRDKAFKA) && { ./configure --disable-optimization --disable-debug-symbols --disable-curl --disable-gssapi --no-download && \
+	@cd $(LIBRDKAFKA) && { ./configure --disable-optimization --disable-debug-symbols --disable-curl --disable-gssapi --enable-zstd --no-download && \
 		make -j$(WORKERS) libs && make -j$(WORKERS) -C tests build; } > build.log 2>&1 || { tail -50 build.log >&2; exit 1; }
 
 $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(FLINK)/.complete
