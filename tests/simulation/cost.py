@@ -12,7 +12,9 @@ from tests.simulation.loop import DAY, HOUR
 from tests.simulation.model import Transaction, require
 
 REPETITIONS = 40
-"""In each of two rounds. Memory is compared after each, once its state has had time to expire."""
+"""In each round. Memory is counted after each, once its state has had time to expire."""
+MAX_LATER_ROUNDS = 3
+"""Tells a leak from growth that ends: each of a coordinator's 50 partitions gains a segment at its first roll."""
 FOREIGN_MODULES = ("tests.", "logging", "asyncio", "_asyncio", "_weakrefset")
 BOUNDED = {"entries in Segment", "entries in OpenFiles", "SegmentFile"}
 """Caches whose limits a round is too short to reach."""
@@ -65,29 +67,39 @@ async def new_topic(world, auditor, partition):
 
 
 async def constant_cost(world, auditor):
-    operation = world.random.choice((transaction, transaction, new_producer, new_group, share_delivery, new_topic))
+    operations = (transaction, transaction, new_producer, new_group, share_delivery, new_topic)
+    await check_cost(world, auditor, world.random.choice(operations))
+
+
+async def check_cost(world, auditor, operation):
     topic = await auditor.must(auditor.create, "cost", 1, {"segment.ms": DAY * 1000})
-    sizes, timers = [], []
-    for _ in range(2):
-        written = []
-        for _ in range(REPETITIONS):
-            before = world.device.written_bytes
-            await auditor.must(operation, world, auditor, topic.partitions[0])
-            written.append(world.device.written_bytes - before)
-        # The minimum ignores rolls, checkpoints and snapshots, whose cost is shared by many operations.
-        first, last = sorted(written[:10])[5], min(written[-10:])
-        require(last <= 1.25 * first, "growing writes", operation.__name__, written)
-        await world.loop.leap(HOUR, steps=2)
-        await world.loop.leap(400 * DAY, steps=4)
-        await world.loop.leap(HOUR)
-        sizes.append(_count_objects(world.machine.process.server))
-        timers.append(len(world.machine.process.server.timers))
-    require(timers[1] - timers[0] < REPETITIONS / 2, "growing timers", operation.__name__, timers)
-    grown = {
-        name: count for name, count in (sizes[1] - sizes[0]).items() if count >= REPETITIONS and name not in BOUNDED
-    }
+    first_sizes, first_timers = await _round(world, auditor, operation, topic.partitions[0])
+    for rounds in range(1, MAX_LATER_ROUNDS + 1):
+        sizes, timers = await _round(world, auditor, operation, topic.partitions[0])
+        require(timers - first_timers < REPETITIONS / 2, "growing timers", operation.__name__, first_timers, timers)
+        growth = sizes - first_sizes
+        grown = {name: count for name, count in growth.items() if count >= rounds * REPETITIONS and name not in BOUNDED}
+        if not grown:
+            break
     require(not grown, "growing memory", operation.__name__, grown)
     await auditor.must(auditor.delete, topic)
+
+
+async def _round(world, auditor, operation, partition):
+    """Repeat the operation and let its state expire. Returns the counts of objects and of timers."""
+    written = []
+    for _ in range(REPETITIONS):
+        before = world.device.written_bytes
+        await auditor.must(operation, world, auditor, partition)
+        written.append(world.device.written_bytes - before)
+    # The minimum ignores rolls, checkpoints and snapshots, whose cost is shared by many operations.
+    first, last = sorted(written[:10])[5], min(written[-10:])
+    require(last <= 1.25 * first, "growing writes", operation.__name__, written)
+    await world.loop.leap(HOUR, steps=2)
+    await world.loop.leap(400 * DAY, steps=4)
+    await world.loop.leap(HOUR)
+    server = world.machine.process.server
+    return _count_objects(server), len(server.timers)
 
 
 def _count_objects(server):
