@@ -22,6 +22,7 @@ import logging
 import struct
 from collections import deque
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
@@ -33,6 +34,7 @@ from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.boundaries import snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import (
@@ -305,15 +307,21 @@ class RetentionManager:
         log.is_deleting = True
         for segment in segments:
             segment.set_directory(log.directory)  # the log may have moved since the last attempt
-        work = partial(mark_deleted, self._context.filesystem, log.directory, segments, renamed)
+        kept_offset = log.segments[0].base_offset
+        work = partial(mark_deleted, self._context.filesystem, log.directory, segments, kept_offset, renamed)
         self._background.submit(partial(log.rename_lock.run, work), done)
 
 
-def mark_deleted(filesystem: FileSystem, directory: str, segments: Iterable[Segment], renamed: list[str]) -> None:
+def mark_deleted(
+    filesystem: FileSystem, directory: str, segments: Iterable[Segment], kept_offset: int, renamed: list[str]
+) -> None:
     """Rename the segments' files to `.deleted`, adding the new paths to `renamed`. Raises `OSError`.
 
-    The syncs ensure that a power cut leaves no gap between segments, and no log without any.
+    The syncs ensure that a power cut leaves no gap between segments, and no log without any. The producer snapshot
+    at `kept_offset`, where the remaining segments begin, is synced because it can no longer be rebuilt.
     """
+    with suppress(FileNotFoundError):
+        filesystem.sync_file(snapshot_path(directory, kept_offset))
     filesystem.sync_directory(directory)
     for segment in segments:
         for path in segment.all_paths():

@@ -480,6 +480,8 @@ class PartitionLog:
         """Write a producer snapshot, unsynced: a torn one fails its CRC and is rebuilt from the log."""
         self.producers.expire(self._context.clock.wall_ms())
         path = f"{self.directory}/{format_offset(self.log_end_offset)}{SNAPSHOT_SUFFIX}"
+        if not self.active.size_bytes and self._context.filesystem.exists(path):
+            return  # written by the last roll; after retention it is the only copy
         try:
             self._context.filesystem.write(path, encode_snapshot(self.producers))
         except OSError:
