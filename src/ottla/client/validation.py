@@ -16,7 +16,7 @@ from dataclasses import fields
 from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Number, Real
-from types import NoneType, SimpleNamespace, UnionType
+from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
@@ -160,7 +160,7 @@ def _class_converter(cls: Any) -> Converter:
         return partial(_named_tuple, cls, converters)
     if hasattr(cls, "__dataclass_fields__"):
         return partial(_dataclass, cls)
-    methods = [name for name, member in vars(cls).items() if inspect.isfunction(member)]
+    methods = [name for name, member in vars(cls).items() if isinstance(member, FunctionType | MethodDescriptorType)]
     interface = [name for name in methods if name == "__call__" or name[0] != "_"]
     return partial(_instance, cls, interface)
 
