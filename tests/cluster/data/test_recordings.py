@@ -33,10 +33,11 @@ def stop_time_during_requests(monkeypatch):
             async with use(*arguments, **options) as connection:
                 yield connection
 
-    @contextmanager
-    def counted_request(*arguments):
-        with busy(), request(*arguments):
-            yield
+    @asynccontextmanager
+    async def counted_request(*arguments, **options):
+        with busy():
+            async with request(*arguments, **options):
+                yield
 
     monkeypatch.setattr(Session, "use", counted_use)
     monkeypatch.setattr(ObjectStore, "_request", counted_request)
