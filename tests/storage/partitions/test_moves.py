@@ -320,6 +320,20 @@ def test_a_copy_that_cannot_be_synced_ends_the_writing_and_the_original_stays(tm
     assert both.names() == (["t-0"], ["future"])
 
 
+def test_deleting_a_partition_deletes_a_copy_that_could_not_be_synced(tmp_path: Path) -> None:
+    files = FailingFileSystem()
+    both = TwoDirectories(tmp_path, filesystem=files)
+    both.append(3)
+    files.is_sync_failing = True
+    both.move()
+    both.run()
+    files.is_sync_failing = False
+    with pytest.raises(KafkaStorageError):
+        both.move()
+    both.manager.delete(TP)
+    assert both.names() == (["delete"], ["delete"])
+
+
 def crash(both: TwoDirectories) -> TwoDirectories:
     """Forget the manager as it is and start another one."""
     for directory in both.manager.directories:

@@ -62,7 +62,7 @@ class MovedLogs(Protocol):
 
 
 class Move:
-    """One move. It is over when it completes, fails, is redirected or its log is deleted."""
+    """One move. It is over when it completes, is aborted or redirected or its log is deleted."""
 
     __slots__ = (
         "began",
@@ -175,6 +175,8 @@ class LogMoves:
         """Start or redirect a move. Raises `KafkaStorageError`, `InvalidTopicException`."""
         move = self._moves.get(partition)
         if move is not None:
+            if move.is_switched and move.log.failure is not None:
+                raise move.log.failure.with_traceback(None)
             if move.destination is destination:
                 return
             if move.is_switched:
@@ -317,8 +319,7 @@ class LogMoves:
         if isinstance(error, OSError):
             self._repeat(move, error, self._commit)
             return
-        if error is not None:  # the next startup chooses between the two
-            self._end(move)
+        if error is not None:  # the next startup chooses between the two; until then, `forget` must find the copy
             move.log.fail_flush(error)
             return
         self._complete(move)
