@@ -2,6 +2,7 @@
 
 import gc
 from collections import Counter, deque
+from statistics import median_high
 from types import FunctionType, ModuleType
 
 from tests.simulation.clients.client import GROUP
@@ -87,19 +88,25 @@ async def check_cost(world, auditor, operation):
 
 async def _round(world, auditor, operation, partition):
     """Repeat the operation and let its state expire. Returns the counts of objects and of timers."""
-    written = []
+    device, written, frames = world.device, [], []
     for _ in range(REPETITIONS):
-        before = world.device.written_bytes
+        before, device.journal_writes = device.written_bytes, []
         await auditor.must(operation, world, auditor, partition)
-        written.append(world.device.written_bytes - before)
-    # The minimum ignores rolls, checkpoints and snapshots, whose cost is shared by many operations.
-    first, last = sorted(written[:10])[5], min(written[-10:])
-    require(last <= 1.25 * first, "growing writes", operation.__name__, written)
+        written.append(device.written_bytes - before - sum(device.journal_writes))
+        frames += device.journal_writes
+    require(not _grows(written), "growing writes", operation.__name__, written)
+    # The journal is measured per frame, because only some commits use it: a segment's first is flushed instead.
+    require(not frames or not _grows(frames), "growing journal frames", operation.__name__, frames)
     await world.loop.leap(HOUR, steps=2)
     await world.loop.leap(400 * DAY, steps=4)
     await world.loop.leap(HOUR)
     server = world.machine.process.server
     return _count_objects(server), len(server.timers)
+
+
+def _grows(sizes):
+    """The minimum ignores rolls, checkpoints and snapshots, whose cost is shared by many operations."""
+    return min(sizes[-10:]) > 1.25 * median_high(sizes[:10])
 
 
 def _count_objects(server):

@@ -4,6 +4,7 @@ import errno
 import os
 from functools import partial
 
+from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.system import SyncNotStarted
 from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
@@ -24,6 +25,8 @@ class Device:
         self.reserved = {}
         """Preallocated bytes by inode."""
         self.written_bytes = self.read_bytes = self.operations = self.boots = 0
+        self.journal_writes = []
+        """The size of each write into an existing journal. They also count in `written_bytes`."""
         self.has_failed_sync = False
         self.triggers = {}
         """Functions to call just before the operations with these numbers."""
@@ -204,6 +207,8 @@ class DiskFile(MemoryFile):
     def pwrite(self, data, position):
         self._begin("pwrite", may_fail=False)
         self._files.store(self._inode, self._path, data, position, partial(super().pwrite, position=position))
+        if self._path.endswith(JOURNAL):
+            self._files.device.journal_writes.append(len(data))
 
     def pread(self, size_bytes, position):
         self._begin("pread")
