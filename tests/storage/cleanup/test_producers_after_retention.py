@@ -3,7 +3,7 @@
 import asyncio
 
 from tests.simulation.clients.producers import Producer
-from tests.simulation.loop import DAY
+from tests.simulation.loop import DAY, HOUR
 from tests.simulation.scripted import simulated
 
 SETTINGS = {"log.retention.check.interval.ms": 5_000}
@@ -40,3 +40,15 @@ async def test_a_retry_is_recognized_after_a_shutdown_on_a_full_disk(world, clie
         world.device.heal()
 
     await retry_after(world, client, stop)
+
+
+@simulated(SETTINGS | {"producer.id.expiration.check.interval.ms": 1_000})
+async def test_a_retry_is_recognized_if_the_clock_steps_after_a_restart(world, client):
+    async def restart_and_step():
+        world.machine.kill()
+        await world.machine.start()
+        await client.check_records()
+        world.loop.step_wall_clock(2 * HOUR)
+        await asyncio.sleep(5)
+
+    await retry_after(world, client, restart_and_step)

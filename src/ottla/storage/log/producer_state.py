@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, final
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i16_be, write_i32_be, write_i64_be
 from mypy_extensions import mypyc_attr
 
+from ottla.clock import Clock
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidTxnState,
@@ -224,7 +225,8 @@ class ProducerStates:
         "_oldest_active_ms",
         "_open_txns",
         "_producers",
-        "_recovered_ms",
+        "_recovered_at",
+        "_recovery_clock",
         "_unstable_txns",
         "append_time_ms",
         "expiration_ms",
@@ -234,7 +236,9 @@ class ProducerStates:
         self.expiration_ms = expiration_ms
         self.append_time_ms = NO_TIMESTAMP_MS
         """The broker's time for the batches that are applied next."""
-        self._recovered_ms: int | None = None
+        self._recovered_at = 0.0
+        self._recovery_clock: Clock | None = None
+        """Set while expiration is suspended, which a step of the wall clock must not cut short."""
         self._producers: dict[int, ProducerState] = {}
         self._oldest_active_ms = _NO_OLDEST_MS
         """No producer's `active_ms` is lower, so that `expire` can usually skip its scan."""
@@ -341,7 +345,7 @@ class ProducerStates:
 
     def expire(self, now_ms: int) -> None:
         """Expire inactive producers that have no open transaction."""
-        if now_ms - self._oldest_active_ms < self.expiration_ms:
+        if now_ms - self._oldest_active_ms < self.expiration_ms or self._is_expiration_suspended():
             return
         self._oldest_active_ms = _NO_OLDEST_MS
         expired: list[int] = []
@@ -358,16 +362,17 @@ class ProducerStates:
         self._open_txns.clear()
         self._unstable_txns.clear()
 
-    def begin_recovery(self, now_ms: int) -> None:
+    def begin_recovery(self, clock: Clock) -> None:
         """Suspend expiration for long enough that producers can retry. Their append times were not stored."""
-        self._recovered_ms = now_ms
+        self._recovery_clock = clock
+        self._recovered_at = clock.monotonic()
 
     def load(self, states: Iterable[ProducerState], now_ms: int) -> None:
         """Replace the state with a snapshot's, skipping expired producers."""
         self.clear()
         for state in states:
             state.active_ms = state.last_timestamp_ms
-            if self._is_expired(state, now_ms):
+            if self._recovery_clock is None and self._is_expired(state, now_ms):
                 continue
             self._producers[state.producer_id] = state
             self._oldest_active_ms = min(self._oldest_active_ms, state.active_ms)
@@ -375,9 +380,13 @@ class ProducerStates:
                 self._open_txns[state.producer_id] = state.current_txn_first_offset
         self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
 
+    def _is_expiration_suspended(self) -> bool:
+        clock, grace_ms = self._recovery_clock, min(self.expiration_ms, RECOVERY_GRACE_MS)
+        if clock is not None and (clock.monotonic() - self._recovered_at) * 1000 >= grace_ms:
+            self._recovery_clock = None
+        return self._recovery_clock is not None
+
     def _is_expired(self, state: ProducerState, now_ms: int) -> bool:
-        if self._recovered_ms is not None and now_ms - self._recovered_ms < min(self.expiration_ms, RECOVERY_GRACE_MS):
-            return False
         return state.current_txn_first_offset is None and now_ms - state.active_ms >= self.expiration_ms
 
     def _note_activity(self, batch: BatchMetadata) -> ProducerState:

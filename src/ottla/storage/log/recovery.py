@@ -163,13 +163,14 @@ class _Loader:
         self._config = config
         self._epochs = LeaderEpochs(context.filesystem, f"{directory}/{LEADER_EPOCHS}")
         self._producers = ProducerStates(producer_expiration_ms)
-        self._producers.begin_recovery(context.clock.wall_ms())
         self._resume: ResumePoint | None = None
         self._names: set[str] = set()
         self._segments: list[Segment] = []
 
     def load(self, point: LoadPoint) -> PartitionLog:
         self._find_segments(point)
+        if self._segments:
+            self._producers.begin_recovery(self._context.clock)
         point = self._apply_markers(point)
         self._tail = TailPolicy(
             self._context, self._partition, self._directory, self._producers, point.durable_offset, point.damage

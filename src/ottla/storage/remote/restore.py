@@ -83,7 +83,7 @@ def restore_log(
     """
     filesystem = context.filesystem
     epochs, producers = LeaderEpochs(filesystem, f"{directory}/{LEADER_EPOCHS}"), ProducerStates(producer_expiration_ms)
-    producers.begin_recovery(context.clock.wall_ms())
+    producers.begin_recovery(context.clock)
     if stored.checkpoint is not None:
         load_checkpoint(stored.checkpoint, epochs, producers)
     segments = [open_downloaded(context, sealed, directory, config) for sealed in stored.sealed]
