@@ -89,18 +89,23 @@ class _Inode:
         kept = dice.choice((0, len(unsynced), dice.randrange(len(unsynced) + 1)))
         chosen = dice.random()
         if chosen < 1 / 4:  # the size was updated, but the blocks were not written
-            return durable + _with_hole(unsynced, kept, len(unsynced) - kept)
+            return _with_hole(durable, unsynced, kept, len(unsynced) - kept)
         if chosen < 1 / 2:  # blocks were written out of order
             hole = dice.randrange(len(unsynced) - kept + 1)
-            return durable + _with_hole(unsynced, kept, hole)
+            return _with_hole(durable, unsynced, kept, hole)
         return durable + unsynced[:kept]
 
 
-def _with_hole(data: bytes, position: int, size_bytes: int) -> bytes:
-    if size_bytes:
-        size_bytes = min(max(size_bytes, _MIN_HOLE_BYTES), len(data))
-    position = min(position, len(data) - size_bytes)
-    return data[:position] + bytes(size_bytes) + data[position + size_bytes :]
+def _with_hole(durable: bytes, unsynced: bytes, position: int, size_bytes: int) -> bytes:
+    """Zero a part of `unsynced`. As on a disk, data resumes only at a sector boundary."""
+    data = durable + unsynced
+    if not size_bytes:
+        return data
+    size_bytes = min(max(size_bytes, _MIN_HOLE_BYTES), len(unsynced))
+    start = len(durable) + min(position, len(unsynced) - size_bytes)
+    end = start + size_bytes
+    end = min(end + -end % _SECTOR_BYTES, len(data))
+    return data[:start] + bytes(end - start) + data[end:]
 
 
 def _mix_sectors(old: bytes, new: bytes, dice: Random) -> bytes:
