@@ -115,7 +115,10 @@ def run_command(words: Sequence[str]) -> int:
         return shell_complete(cli, {}, PROGRAM, COMPLETE_VARIABLE, completing)
     try:
         if (group := _group_without_verb(words)) is not None:  # click 8.1 would report success
-            click.echo(group.get_help(), err=True)
+            from ottla.cli.common.output import say
+
+            for line in group.get_help().splitlines():
+                say(line)
             return click.UsageError.exit_code
         with cli.make_context(PROGRAM, list(words)) as context:
             cli.invoke(context)
