@@ -28,6 +28,7 @@ def rewrite(directory: Path, kept: set[int], *, emptied: int | None = None) -> N
     segment.write_bytes(data)
     for index in (*directory.glob("*.index"), *directory.glob("*.timeindex")):
         index.unlink()
+    (directory.parent / "recovery-point-offset-checkpoint").unlink()  # or a shorter log counts as data loss
 
 
 def empty_batch(of: RecordBatch) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 from collections.abc import Iterator
@@ -20,6 +21,8 @@ from ottla.client.profiles import write_profile
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.json_shapes import misfit
 from tests.support.acls import AS_SUPER_USER
+from tests.support.batches import batch
+from tests.support.wire import broker_at, produce_request
 
 WORDS: Final = {
     "topics create": ("made",),
@@ -69,6 +72,13 @@ WORDS: Final = {
 }
 
 
+async def leave_hanging_transaction(address):
+    async with broker_at(address) as broker:
+        await broker.create("blocked")
+        records = batch(b"orphan", producer=(777, 0, 0), is_transactional=True)
+        await broker.ask(produce_request({"blocked": {0: records}}, transactional_id="unknown"), 11)
+
+
 @pytest.fixture(scope="module")
 def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     """A cluster that has something of everything, and a directory with damage that nobody uses."""
@@ -78,8 +88,10 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
     (stopped / "damaged-0" / f"{0:020}.log").write_bytes(b"torn")
     data = tmp_path_factory.mktemp("data")
     settings = {"log.dirs": str(data), "group.initial.rebalance.delay.ms": "0", "ottla.flush.policy": "os"}
+    settings["transaction.partition.verification.enable"] = "false"
     with broker_in_thread(settings | AS_SUPER_USER) as running:
         address = running.address
+        asyncio.run(leave_hanging_transaction(address))
         with sync.Admin(address) as admin:
             admin.create_topic("orders", partitions=2)
             admin.create_topic("load")

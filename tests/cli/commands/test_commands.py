@@ -228,6 +228,7 @@ UNREACHABLE = [
     ("commitlog", "import", "{file}", "t"),
     ("commitlog", "export", "t", "{file}"),
     ("transactions", "list"),
+    ("transactions", "find-hanging"),
     ("transactions", "describe", "t"),
     ("transactions", "abort", "t", "--force"),
     ("acls", "list"),
