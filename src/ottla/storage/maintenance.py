@@ -308,8 +308,8 @@ class LogMaintenance:
                 _log.warning("%s; treating its logs as dirty", error)
                 continue
             for partition, offset in found.items():
-                location = self._registry.by_partition.get(partition)
-                if partition not in offsets or (location is not None and location.directory is directory):
+                # Without its log, an entry may be a deleted topic's, and must not apply to a new one of that name.
+                if self._context.filesystem.is_directory(directory.partition_path(partition)):
                     offsets[partition] = offset
         return offsets
 
