@@ -1,0 +1,74 @@
+"""What the three schema formats have in common. This module needs none of the `schemas` extra's libraries."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Self
+
+
+class SchemaType(StrEnum):
+    """A schema format, named as in the registry's API."""
+
+    AVRO = "AVRO"
+    JSON = "JSON"
+    PROTOBUF = "PROTOBUF"
+
+
+class InvalidSchema(ValueError):
+    """A schema is malformed, lacks a reference or exceeds a limit."""
+
+
+class InvalidValue(ValueError):
+    """A value or its encoding does not match its schema."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reference:
+    """Gives the name by which one schema uses a version of another subject."""
+
+    name: str
+    subject: str
+    version: int
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A schema's text, with the sources of its direct references by reference name."""
+
+    type: SchemaType
+    text: str
+    references: tuple[tuple[str, Source], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Incompatibility:
+    """A reason why a reader cannot read a writer's data: the field, the rule's name and an explanation."""
+
+    path: str
+    rule: str
+    message: str
+
+
+class ParsedSchema(ABC):
+    """A valid schema with its references resolved."""
+
+    @abstractmethod
+    def printed(self, *, normalize: bool = False) -> str:
+        """Return the text that a registry stores. With `normalize`, equivalent spellings give the same text."""
+
+    @abstractmethod
+    def incompatibilities(self, writer: Self, *, lenient: bool = False) -> list[Incompatibility]:
+        """Return why this schema cannot read what `writer` wrote. `lenient` lets open JSON objects gain properties."""
+
+    @abstractmethod
+    def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
+        """Decode what follows the schema id in a key or value. Raises `InvalidValue`.
+
+        The result holds Python's own types, or with `as_json` only what `json.dumps` accepts.
+        """
+
+    @abstractmethod
+    def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
+        """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
