@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from ottla.client.cluster import ClusterSettings
@@ -26,6 +27,21 @@ class LoginListener(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class RegistryTarget:
+    """The schema registry whose schemas a console shows and decodes records with.
+
+    Attributes:
+        url: Its http or https URL.
+        ssl: The TLS context for https. By default, the system's CAs are trusted.
+        passes_login: Send each visitor's Kafka credentials, so that the registry applies that person's ACLs.
+    """
+
+    url: str
+    ssl: SSLContext | None = None
+    passes_login: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ConsoleSettings:
     """The configuration of a console.
 
@@ -37,6 +53,7 @@ class ConsoleSettings:
         allowed_hosts: Accepted Host names besides localhost and IP addresses.
         list_clients: Returns the broker's connections, if the console belongs to a broker.
         listeners: Where logins are tried, in this order. By default only at `bootstrap`.
+        registry: The schema registry, if there is one.
     """
 
     bootstrap: str
@@ -46,3 +63,4 @@ class ConsoleSettings:
     allowed_hosts: Sequence[str] = ()
     list_clients: Callable[[], Awaitable[list[Mapping[str, Any]]]] | None = None
     listeners: Sequence[LoginListener] = ()
+    registry: RegistryTarget | None = None
