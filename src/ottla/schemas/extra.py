@@ -1,0 +1,18 @@
+"""Detects whether the `schemas` extra is installed, without importing its libraries."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from typing import Final
+
+_MODULES: Final = ("jsonschema", "httpx", "grpc_tools")
+
+
+class MissingExtra(ImportError):
+    """The libraries of the `schemas` extra are not installed."""
+
+
+def require_extra() -> None:
+    """Raise `MissingExtra`, whose one line names the install command, unless the extra is installed."""
+    if not all(map(find_spec, _MODULES)):
+        raise MissingExtra('schemas need further libraries; install with pip install ".[schemas]"')

@@ -1,0 +1,26 @@
+"""Bounds on schemas and values, so that none can stall a process or exhaust its memory or stack."""
+
+from __future__ import annotations
+
+from typing import Final
+
+MAX_SCHEMA_BYTES: Final = 1 << 20
+"""The size of one schema's text."""
+
+MAX_TOTAL_BYTES: Final = 4 << 20
+"""The size of a schema with everything that it references."""
+
+MAX_DEPTH: Final = 100
+"""Nesting in a schema's text."""
+
+MAX_REFERENCES: Final = 500
+"""The schemas that one schema references, directly or not."""
+
+MAX_REFERENCE_DEPTH: Final = 32
+"""The length of a chain of references."""
+
+MAX_COMPARISON_STEPS: Final = 200_000
+"""The pairs of types that one compatibility check may compare."""
+
+MAX_VALUE_DEPTH: Final = 200
+"""Nesting in a key or value."""
