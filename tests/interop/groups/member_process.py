@@ -92,7 +92,7 @@ def run_kafka_python(address: str, group: str, topic: str, instance_id: str | No
     from kafka import ConsumerRebalanceListener, KafkaConsumer
     from kafka.coordinator.assignors.range import RangePartitionAssignor
     from kafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
-    from kafka.errors import KafkaError
+    from kafka.errors import KafkaError, RetriableError
 
     assignors = {"range": RangePartitionAssignor, "roundrobin": RoundRobinPartitionAssignor}
     consumer = KafkaConsumer(
@@ -115,7 +115,11 @@ def run_kafka_python(address: str, group: str, topic: str, instance_id: str | No
 
     consumer.subscribe([topic], listener=Listener())
     while not is_stopping:
-        found = consumer.poll(int(POLL_SECONDS * 1000))
+        try:
+            found = consumer.poll(int(POLL_SECONDS * 1000))
+        except RetriableError as error:  # it lets a refused connection escape while it looks for the coordinator
+            say(failed=repr(error))
+            continue
         records = [record for rows in found.values() for record in rows]
         positions = say_records(records, lambda record: (record.partition, record.offset, record.value))
         if positions:

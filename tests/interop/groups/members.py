@@ -118,12 +118,16 @@ class MemberProcess:
     def errors(self) -> str:
         return b"".join(self._errors).decode(errors="replace")
 
+    def __str__(self) -> str:
+        state = "running" if self._process.poll() is None else f"exited with {self._process.returncode}"
+        return f"{self.library}, {state}, assigned {self.assigned}, {len(self.records)} records\n{self.errors[-2000:]}"
+
 
 def wait_for_group(is_so: Callable[[], bool], members: Iterable[MemberProcess], what: str) -> None:
     """Wait until something holds of running members."""
 
     def describe():
-        return f"{what}: {[(one.library, one.assigned, len(one.records), one.errors[-500:]) for one in members]}"
+        return "\n".join([what, *map(str, members)])
 
     wait_until(is_so, describe, seconds=WAIT_SECONDS)
 
