@@ -1,0 +1,119 @@
+"""Decodes keys and values for display, where no record may fail or wait for a registry that is down."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple
+
+from ottla.client.registry.cache import Cache
+from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.validation import checked_arguments, hot_path
+from ottla.clock import Clock, SystemClock
+from ottla.config.values import INT32_MAX
+from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType
+from ottla.schemas.wire import unframe
+
+NO_SCHEMA_ID: Final = "it has no schema id"
+
+
+class Decoded(NamedTuple):
+    """A key or value as `json.dumps` accepts it, with its schema's numeric id or GUID."""
+
+    value: Any
+    schema_id: int | str
+    schema_type: SchemaType
+
+
+class Undecoded(NamedTuple):
+    """Why a key or value was not decoded, and the schema id or GUID that it names, if any."""
+
+    reason: str
+    schema_id: int | str | None = None
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the data names no schema, as is normal for text, JSON and tombstones."""
+        return self.reason == NO_SCHEMA_ID
+
+
+class _Failure(NamedTuple):
+    reason: str
+    until: float
+
+
+@checked_arguments
+class RecordDecoder:
+    """Decodes any record with the schema that it names.
+
+    Args:
+        registry: The source of the schemas.
+        context: The registry's context to which numeric ids belong.
+        retry_after_ms: How long a failure to get a schema is remembered. An outage counts for all uncached schemas.
+        clock: The time source for that.
+    """
+
+    def __init__(
+        self,
+        registry: RegistryClient,
+        *,
+        context: str | None = None,
+        retry_after_ms: int = 30_000,
+        clock: Clock | None = None,
+    ) -> None:
+        self._registry = registry
+        self._context = context_prefix(context)
+        self._retry_after = retry_after_ms / 1000
+        self._clock = clock or SystemClock()
+        self._failures: Cache[int | str, _Failure] = Cache(registry.settings.cache_capacity)
+        self._outage: _Failure | None = None
+
+    @hot_path
+    async def decode(
+        self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]] = (), *, is_key: bool = False
+    ) -> Decoded | Undecoded:
+        """Decode a key or value. Neither bad data nor a failing registry raises.
+
+        Args:
+            data: The bytes.
+            headers: The record's headers, one of which may name the schema.
+            is_key: Whether `data` is the key.
+
+        Returns:
+            The value, or the reason why there is none.
+        """
+        try:
+            framed = None if data is None else unframe(data, headers, is_key=is_key)
+        except InvalidValue as error:
+            return Undecoded(str(error))
+        if framed is None or not (framed.guid or 0 < (framed.id or 0) <= INT32_MAX):  # such as a small 64-bit number
+            return Undecoded(NO_SCHEMA_ID)
+        schema_id = framed.guid or framed.id or 0
+        found = cached_schema(self._registry, schema_id, self._context) or await self._load(schema_id)
+        if isinstance(found, _Failure):
+            return Undecoded(found.reason, schema_id)
+        schema, parsed = found
+        try:
+            return Decoded(parsed.decode(framed.payload, as_json=True), schema_id, schema.type)
+        except InvalidValue as error:
+            return Undecoded(f"it does not match schema {schema_id}: {error}", schema_id)
+
+    async def _load(self, schema_id: int | str) -> ReadySchema | _Failure:
+        for failure in (self._failures.get(schema_id), self._outage):
+            if failure is not None and self._clock.monotonic() < failure.until:
+                return failure
+        try:
+            return await load_schema(self._registry, schema_id, self._context)
+        except RegistryError as error:
+            if isinstance(error, RegistryUnavailable) or error.status == HTTPStatus.UNAUTHORIZED:
+                self._outage = self._failure(str(error))
+                return self._outage
+            failure = self._failure(f"cannot get schema {schema_id}: {error}")
+        except InvalidSchema as error:
+            failure = self._failure(f"schema {schema_id} is invalid: {error}")
+        self._failures.put(schema_id, failure)
+        return failure
+
+    def _failure(self, reason: str) -> _Failure:
+        return _Failure(reason, self._clock.monotonic() + self._retry_after)

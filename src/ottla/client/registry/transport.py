@@ -1,0 +1,180 @@
+"""HTTP requests to a schema registry: credentials, time limits, failover and retries."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import cached_property
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import httpx
+
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.registry.settings import Endpoint, RegistrySettings, is_header_text
+from ottla.client.retry import Backoff
+
+MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
+MAX_RESPONSE_BYTES: Final = 64 << 20
+MAX_MESSAGE_CHARACTERS: Final = 8_000
+
+_TEMPORARY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
+
+
+class Transport:
+    """Sends requests to the URL that responded last. Between `open` and `close` it reuses connections."""
+
+    def __init__(self, endpoints: Sequence[Endpoint], settings: RegistrySettings) -> None:
+        self._endpoints = list(endpoints)
+        self._settings = settings
+        self._url_login = next((endpoint.login for endpoint in endpoints if endpoint.login), None)
+        self._pool: tuple[asyncio.AbstractEventLoop, httpx.AsyncClient] | None = None
+
+    async def open(self) -> None:
+        """Start to reuse connections on the running loop."""
+        if self._pool is None:
+            self._pool = asyncio.get_running_loop(), await self._new_client()
+
+    async def close(self) -> None:
+        """Close the reused connections."""
+        pool, self._pool = self._pool, None
+        if pool is not None:
+            await pool[1].aclose()
+
+    async def request(self, method: str, path: str, query: Mapping[str, str], body: object = None) -> Any:
+        """Return the JSON of a successful response. Raises `RegistryError`."""
+        backoff = Backoff(self._settings.retry_backoff_ms, self._settings.retry_backoff_max_ms)
+        failures: dict[str, RegistryUnavailable] = {}
+        for attempt in range(self._settings.max_retries + 1):
+            if attempt:
+                await asyncio.sleep(backoff.delay_seconds(attempt, random.random))
+            for endpoint in (endpoints := self._endpoints):
+                try:
+                    return await self._attempt(endpoint, method, path, query, body)
+                except RegistryUnavailable as error:
+                    failures[endpoint.url] = error
+                    self._endpoints = [*(other for other in self._endpoints if other is not endpoint), endpoint]
+        last = failures[endpoints[-1].url]
+        tried = "; ".join(f"{url} ({error})" for url, error in failures.items())
+        raise RegistryUnavailable(f"cannot reach the schema registry: tried {tried}", last.status, last.code)
+
+    async def _attempt(self, endpoint: Endpoint, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
+        headers = {"Accept": f"{MEDIA_TYPE}, application/json", "Content-Type": MEDIA_TYPE, **self._settings.headers}
+        content = None if body is None else json.dumps(body).encode()
+        received = bytearray()
+        try:
+            async with asyncio.timeout(self._settings.request_timeout_ms / 1000):
+                authorization, secret = await self._credentials(endpoint)
+                headers |= {"Authorization": authorization} if authorization else {}
+                async with (
+                    self._client() as client,
+                    client.stream(method, endpoint.url + path, params=query, headers=headers, content=content) as reply,
+                ):
+                    async for chunk in reply.aiter_bytes():
+                        received += chunk
+                        if len(received) > MAX_RESPONSE_BYTES:
+                            raise RegistryError(f"{endpoint.url} sent more than {MAX_RESPONSE_BYTES} bytes")
+        except TimeoutError:
+            raise RegistryUnavailable(f"no response within {self._settings.request_timeout_ms} ms") from None
+        except (httpx.HTTPError, OSError) as error:
+            raise RegistryUnavailable(_describe_failure(error)) from None
+        except (httpx.InvalidURL, UnicodeError) as error:
+            raise RegistryError(f"cannot send a request to {endpoint.url}: {error}") from None
+        return _result(endpoint.url, reply.status_code, received, (authorization.partition(" ")[2], secret))
+
+    async def _credentials(self, endpoint: Endpoint) -> tuple[str, str]:
+        """Return the Authorization header and the secret in it, both empty without credentials."""
+        settings = self._settings
+        if settings.token is not None:
+            try:
+                given = settings.token if isinstance(settings.token, str) else await asyncio.to_thread(settings.token)
+                token = (given if isinstance(given, str) else await given).strip()
+            except Exception as error:
+                kind = RegistryUnavailable if isinstance(error, OSError) else RegistryError
+                raise kind(f"cannot get a bearer token: {error}", HTTPStatus.UNAUTHORIZED) from error
+            if not is_header_text(token):
+                raise RegistryError("the bearer token is empty or not printable ASCII", HTTPStatus.UNAUTHORIZED)
+            return f"Bearer {token}", token
+        login = endpoint.login or self._url_login
+        if settings.username is not None:
+            login = settings.username, settings.password
+        return (f"Basic {b64encode(':'.join(login).encode()).decode()}", login[1]) if login else ("", "")
+
+    @asynccontextmanager
+    async def _client(self) -> AsyncIterator[httpx.AsyncClient]:
+        if self._pool is not None and self._pool[0] is asyncio.get_running_loop():
+            yield self._pool[1]
+        else:
+            async with await self._new_client() as client:
+                yield client
+
+    async def _new_client(self) -> httpx.AsyncClient:
+        """Uses a thread, because httpx imports modules and TLS reads the system's CAs."""
+        is_local = all(_is_loopback(endpoint.url) for endpoint in self._endpoints)  # a proxy cannot reach those
+        try:
+            return await asyncio.to_thread(
+                lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local)
+            )
+        except (ValueError, ImportError, httpx.InvalidURL):  # their messages may quote the proxy's password
+            raise RegistryError("the proxy in HTTP_PROXY, HTTPS_PROXY or ALL_PROXY is not supported") from None
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        if any(endpoint.url.startswith("https:") for endpoint in self._endpoints):
+            return self._settings.ssl or ssl.create_default_context()
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used, but cheaper than httpx's default
+
+
+def _is_loopback(url: str) -> bool:
+    return re.fullmatch(r"localhost|127(\.\d+){3}|::1", urlsplit(url).hostname or "") is not None
+
+
+def _describe_failure(error: BaseException) -> str:
+    """Return the innermost cause, since httpx reports most as "All connection attempts failed"."""
+    if isinstance(error, httpx.RemoteProtocolError | httpx.ReadError):
+        return "the connection closed without an HTTP response; check the port, and http or https"
+    while cause := (error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__):
+        if isinstance(error, ssl.SSLError):
+            break
+        error = cause
+    if isinstance(error, ssl.SSLError):
+        from ottla.security.tls.contexts import describe_error
+
+        return f"TLS failed: {describe_error(error)}"
+    if isinstance(error, OSError) and error.errno:
+        return (os.strerror(error.errno) if error.errno > 0 else str(error.strerror)).lower()
+    return str(error) or type(error).__name__
+
+
+def _result(url: str, status: int, body: bytearray, secrets: Sequence[str]) -> Any:
+    try:
+        document = json.loads(body)
+    except (ValueError, RecursionError):
+        document = None
+    if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES and document is not None:
+        return document
+    fields = document if isinstance(document, dict) else {}
+    message, code = str(fields.get("message") or ""), fields.get("error_code")
+    code = code if isinstance(code, int) else 0
+    if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, *_TEMPORARY):
+        for secret in filter(None, secrets):  # some gateways quote the request
+            message = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", "(hidden)", message)
+    message = message[:MAX_MESSAGE_CHARACTERS]
+    detail = f": {message}" if message else ""
+    if status in _TEMPORARY:
+        raise RegistryUnavailable(f"HTTP {status}{detail}", status, code)
+    if status == HTTPStatus.UNAUTHORIZED:
+        message = f"the schema registry at {url} {'refused the' if secrets[0] else 'requires'} credentials{detail}"
+    elif status == HTTPStatus.FORBIDDEN:
+        message = f"the schema registry at {url} denied access{detail}"
+    elif not message or (status == HTTPStatus.NOT_FOUND and code // 100 != status):
+        message = f"{url} did not respond like a schema registry (HTTP {status}{detail}); check the URL"
+    raise RegistryError(message, status, code)

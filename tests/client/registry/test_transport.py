@@ -1,0 +1,121 @@
+"""Credentials, failover, limits and error messages of the registry client."""
+
+import asyncio
+import logging
+from base64 import b64encode
+
+import pytest
+
+from ottla.client.registry import (
+    InvalidSchema,
+    Reference,
+    RegistryClient,
+    RegistryError,
+    RegistrySettings,
+    RegistryUnavailable,
+    Schema,
+)
+from ottla.config.values import ConfigError
+from tests.client.registry.scripted import scripted_registry
+from tests.support.ports import find_free_port
+
+SUBJECTS = {"/subjects": (200, ["b", "a"])}
+
+
+def client(url, **settings):
+    return RegistryClient(url, settings=RegistrySettings(retry_backoff_ms=0, **settings))
+
+
+def failure(call, kind=RegistryError):
+    with pytest.raises(kind) as raised:
+        asyncio.run(call)
+    return raised.value
+
+
+def test_credentials_are_sent_but_never_shown(caplog):
+    async def token():
+        return "t0ken"
+
+    caplog.set_level(logging.DEBUG)
+    basic = "Basic " + b64encode(b"ann:s3,c/ret").decode()
+    with scripted_registry() as server:
+        for registry, header in (
+            (client(server.url.replace("//", "//ann:s3%2Cc%2Fret@")), basic),
+            (client(server.url, username="ann", password="s3,c/ret"), basic),
+            (client(server.url, token="t0ken"), "Bearer t0ken"),
+            (client(server.url, token=token), "Bearer t0ken"),
+        ):
+            server.failure = 401, {"error_code": 401, "message": f"{header} is wrong"}
+            error = failure(registry.subjects())
+            assert server.headers[-1]["Authorization"] == header
+            assert "refused the credentials" in str(error)
+            shown = f"{error} {registry} {registry.url} {registry.settings} {caplog.text}"
+            assert not any(secret in shown for secret in ("c/ret", "c%2Fret", "t0ken", basic[6:]))
+        assert "requires credentials" in str(failure(client(server.url).subjects()))
+    assert len(server.paths) == 5  # a refusal is not retried
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["", "ftp://h", "http://", "h:port", "http://a:secret/1@h", "http://a:secret,b@h", "a:1,secret@h", "h?secret"],
+)
+def test_an_invalid_url_is_refused_without_its_password(url):
+    with pytest.raises(ConfigError, match="expected http://HOST:PORT") as raised:
+        RegistryClient(url)
+    assert "secret" not in str(raised.value)
+
+
+def test_a_request_fails_over_and_stays_with_the_url_that_works():
+    with scripted_registry() as broken, scripted_registry(SUBJECTS) as working:
+        broken.failure = 503, b"<html>"
+        registry = client(f"{broken.url}, {working.url}/")
+        assert [asyncio.run(registry.subjects()) for _ in range(2)] == [["a", "b"]] * 2
+        assert (len(broken.paths), len(working.paths)) == (1, 2)
+
+
+def test_an_outage_names_each_url_and_its_cause():
+    closed = f"http://127.0.0.1:{find_free_port()}"
+    with scripted_registry() as server:
+        server.failure = 500, {"error_code": 50001, "message": "store failed"}
+        error = failure(client(f"{closed},{server.url}", max_retries=2).subjects(), RegistryUnavailable)
+        assert f"{closed} (connection refused); {server.url} (HTTP 500: store failed)" in str(error)
+        assert len(server.paths) == 3
+        assert "TLS failed" in str(failure(client(server.url.replace("http", "https"), max_retries=0).subjects()))
+        server.gate.clear()
+        error = failure(client(server.url, max_retries=0, request_timeout_ms=20).subjects(), RegistryUnavailable)
+        assert "no response within 20 ms" in str(error)
+
+
+@pytest.mark.parametrize("response", [(200, b"<html>"), (404, b""), (302, b""), (200, {"a": 1}), (200, [1])])
+def test_another_kind_of_server_is_not_mistaken_for_a_registry(response):
+    with scripted_registry({"/subjects": response}) as server:
+        error = failure(client(server.url).subjects())
+    assert server.url in str(error)
+    assert not error.is_not_found
+
+
+def test_a_subject_stays_one_segment_of_the_path():
+    with scripted_registry() as server:
+        for subject in ("a/b.proto", "..", "ü ?#"):
+            assert failure(client(server.url).versions(subject)).is_not_found
+    assert [path.split("/")[2] for path in server.paths] == ["a%2Fb.proto", "%2E%2E", "%C3%BC%20%3F%23"]
+
+
+def test_schemas_are_fetched_once_and_the_cache_is_bounded():
+    async def read(*ids):
+        async with registry:
+            return await asyncio.gather(*map(registry.schema, ids))
+
+    with scripted_registry({f"/schemas/ids/{n}": (200, {"schema": '"int"'}) for n in (1, 2)}) as server:
+        registry = client(server.url, cache_capacity=1)
+        assert asyncio.run(read(1, 1, 1)) == [Schema('"int"')] * 3
+        for schema_id in (1, 2, 1):
+            asyncio.run(read(schema_id))
+    assert [path[-1] for path in server.paths] == ["1", "2", "1"]
+
+
+def test_cyclic_references_are_refused():
+    schema = Schema('"A"', references=[Reference("A", "a", 1)])
+    version = {"subject": "a", "version": 1, "id": 1, **schema.to_json()}
+    with scripted_registry({"/subjects/a/versions/1": (200, version)}) as server:
+        assert "refers to itself" in str(failure(client(server.url).parse(schema), InvalidSchema))
