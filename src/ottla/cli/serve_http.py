@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Self
 
 from ottla.config.listeners import Listener
-from ottla.console.embedded.link import Calls, ConsoleTarget, ListenerTarget
-from ottla.console.embedded.supervisor import supervise
-from ottla.console.listening import CannotListen, is_loopback, listen, reachable_host, url_of
 from ottla.server import Server, StartError
+from ottla.web.link import Calls, ConsoleTarget, ListenerTarget
+from ottla.web.listening import CannotListen, is_loopback, listen, reachable_host, url_of
+from ottla.web.supervisor import supervise
 
 if TYPE_CHECKING:
     from ottla.security.tls.server import ServerTls
@@ -41,7 +41,7 @@ class HttpPort:
             "clients": self._clients,
             "certificate": self._certificate,
         }
-        self._supervisor = asyncio.create_task(supervise(self._socket, calls))
+        self._supervisor = asyncio.create_task(supervise("ottla.console.embedded.worker", self._socket, calls, _log))
         await asyncio.sleep(0)  # spawn the process before recovery occupies the loop
         return self
 

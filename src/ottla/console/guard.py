@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import ip_address
 from typing import Final
-from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from ottla.web.hosts import HostRules
 
 HEADERS: Final = {
     "Content-Security-Policy": (
@@ -27,7 +27,7 @@ class Guard:
 
     def __init__(self, app: ASGIApp, allowed_hosts: Sequence[str]) -> None:
         self._app = app
-        self._names = {_host_name(f"//{name}") for name in allowed_hosts} - {""}
+        self._hosts = HostRules("console", allowed_hosts)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:
@@ -37,34 +37,6 @@ class Guard:
                 headers["Cache-Control"] = "no-cache" if "etag" in headers else "no-store"
             await send(message)
 
-        refusal = self._refusal(scope["method"], Headers(scope=scope))
+        refusal = self._hosts.refusal(scope["method"], Headers(scope=scope))
         app = self._app if refusal is None else PlainTextResponse(refusal + "\n", 403)
         await app(scope, receive, send_with_headers)
-
-    def _refusal(self, method: str, headers: Headers) -> str | None:
-        host, origin = headers.get("host", ""), headers.get("origin")
-        name = _host_name(f"//{host}")
-        if name != "localhost" and name not in self._names and not _is_address(name):  # DNS rebinding needs a name
-            return (
-                f"The host name {name!r} is not allowed. "
-                "Pass it to `ottla serve --console-allow-host` or `ottla console --allow-host`."
-            )
-        if method in ("GET", "HEAD") or origin is None:
-            return None
-        is_own = origin.partition("://")[2] == host or _host_name(origin) in self._names  # a proxy may rewrite Host
-        return None if is_own else "Requests from other sites are not allowed."
-
-
-def _host_name(url: str) -> str:
-    try:
-        return urlsplit(url).hostname or ""
-    except ValueError:
-        return ""
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -5,25 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from ssl import SSLContext
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
+from ottla.web.logins import LoginListener
 
 CLIENT_DEFAULTS: Final = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-console", connect_timeout_ms=5_000, request_timeout_ms=15_000),
     api_timeout_ms=5_000,
     allow_auto_create_topics=False,
 )
-MECHANISMS: Final = ("SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN", "OAUTHBEARER")
-
-
-class LoginListener(NamedTuple):
-    """A listener that can check a visitor's credentials."""
-
-    bootstrap: str
-    cluster: ClusterSettings
-    mechanisms: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,9 @@ from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run
 from ottla.client.security.sasl import SaslPlain
-from ottla.console.listening import CannotListen, is_loopback, listen, url_of
-from ottla.console.settings import CLIENT_DEFAULTS, MECHANISMS, ConsoleSettings
+from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings
+from ottla.web.listening import CannotListen, is_loopback, listen, url_of
+from ottla.web.logins import MECHANISMS
 
 
 @click.command(epilog=examples("ottla console", "ottla console --listen 127.0.0.1:8000 --read-only"))
@@ -72,7 +73,7 @@ def _connection_settings(bootstrap: str, login: bool) -> ConsoleSettings:
 
 async def _serve(settings: ConsoleSettings, listener: socket.socket) -> None:
     from ottla.console.app import Console
-    from ottla.console.http_server import serve_http
+    from ottla.web.http_server import serve_http
 
     async with aclosing(Console(settings)) as app:
         print(f"ottla console on {url_of(listener)}", flush=True)

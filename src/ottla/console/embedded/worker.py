@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import os
-import signal
 import socket
-import sys
 from typing import Final
 
 from starlette.applications import Starlette
@@ -16,8 +12,9 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Mount, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from ottla.console.embedded.link import BrokerLink, BrokerUnavailable, ConsoleTarget
-from ottla.console.http_server import serve_http
+from ottla.web.http_server import serve_http
+from ottla.web.link import BrokerLink, BrokerUnavailable, ConsoleTarget
+from ottla.web.worker import run_worker
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 STARTUP_WAIT_SECONDS: Final = 0.5
@@ -67,25 +64,11 @@ class _Endpoints:
             raise BrokerUnavailable("the broker is starting")
 
 
-class _LogForwarder(logging.Handler):
-    """Sends records to the broker, which writes them in its log format."""
-
-    def __init__(self, link: BrokerLink) -> None:
-        super().__init__()
-        self._link = link
-        self._loop = asyncio.get_running_loop()
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self._loop.call_soon_threadsafe(self._link.notify, "log", record.levelno, self.format(record))
-
-
 async def _unavailable(request: Request, error: Exception) -> Response:
     return PlainTextResponse(f"{error}\n", 503)
 
 
-async def _serve(listener: socket.socket, to_broker: socket.socket) -> None:
-    link = BrokerLink(*await asyncio.open_unix_connection(sock=to_broker))
-    logging.basicConfig(format="%(message)s", handlers=[_LogForwarder(link)])
+async def _serve(listener: socket.socket, link: BrokerLink) -> None:
     endpoints = _Endpoints(link)
     routes = [
         Route("/metrics", endpoints.metrics),
@@ -93,14 +76,8 @@ async def _serve(listener: socket.socket, to_broker: socket.socket) -> None:
         Route("/readyz", endpoints.readyz),
         Mount("", endpoints.console),
     ]
-    app = Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable})
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(serve_http(app, listener))
-        await link.run()
-        os._exit(0)  # release the port at once: a killed broker's successor needs it
+    await serve_http(Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable}), listener)
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
-        signal.signal(number, signal.SIG_IGN)
-    asyncio.run(_serve(*(socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:])))
+    run_worker(_serve)

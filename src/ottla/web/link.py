@@ -1,4 +1,4 @@
-"""Calls from the HTTP process to its broker, as pickles on a private socket pair."""
+"""Calls from an HTTP process to its broker, as pickles on a private socket pair."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class ListenerTarget(NamedTuple):
-    """A listener that the console connects to. `trust` is None without TLS."""
+    """A listener that a service connects to. `trust` is None without TLS."""
 
     name: str
     advertised: tuple[str, int]

@@ -1,4 +1,4 @@
-"""Keep the HTTP process running. The broker holds the listening socket, so connections queue during a restart."""
+"""Keep an HTTP process running. The broker holds the listening socket, so connections queue during a restart."""
 
 from __future__ import annotations
 
@@ -10,31 +10,33 @@ import sys
 from contextlib import closing
 from typing import Final, NoReturn
 
-from ottla.console.embedded.link import Calls, serve_calls
+from ottla.web.link import Calls, serve_calls
 
 RESTART_SECONDS: Final = 1.0
 
-_log = logging.getLogger("ottla.console")
 
+async def supervise(module: str, listener: socket.socket, calls: Calls, log: logging.Logger) -> NoReturn:
+    """Run `module` as an HTTP process and serve its calls until cancelled."""
 
-async def supervise(listener: socket.socket, calls: Calls) -> NoReturn:
-    """Run the HTTP process and serve its calls until cancelled."""
+    async def write_log(level: int, text: str) -> None:
+        log.log(level, "%s", text)
+
     while True:
         try:
-            code = await _run_worker(listener, {**calls, "log": _write_log})
-            _log.error("the HTTP process exited; restarting it", extra={"exit_code": code})
+            code = await _run_worker(module, listener, {**calls, "log": write_log})
+            log.error("the HTTP process exited; restarting it", extra={"exit_code": code})
         except OSError as error:
-            _log.error("cannot start the HTTP process: %s", error)
+            log.error("cannot start the HTTP process: %s", error)
         await asyncio.sleep(RESTART_SECONDS)
 
 
-async def _run_worker(listener: socket.socket, calls: Calls) -> int:
+async def _run_worker(module: str, listener: socket.socket, calls: Calls) -> int:
     ours, theirs = socket.socketpair()
     descriptors = (listener.fileno(), theirs.fileno())
     with ours:
         with theirs:
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "ottla.console.embedded.worker", *map(str, descriptors)],
+                [sys.executable, "-P", "-m", module, *map(str, descriptors)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=descriptors,
@@ -48,7 +50,3 @@ async def _run_worker(listener: socket.socket, calls: Calls) -> int:
             process.kill()  # it has nothing to save
             code = await asyncio.to_thread(process.wait)
     return code
-
-
-async def _write_log(level: int, text: str) -> None:
-    _log.log(level, "%s", text)

@@ -1,0 +1,46 @@
+"""Host and Origin checks, which keep other sites from using a visitor's browser to reach a private service."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from starlette.datastructures import Headers
+
+
+class HostRules:
+    """Accepts localhost, IP addresses and `allowed_hosts`. `service` is the command that runs the service alone."""
+
+    def __init__(self, service: str, allowed_hosts: Sequence[str]) -> None:
+        self._service = service
+        self._names = {_host_name(f"//{name}") for name in allowed_hosts} - {""}
+
+    def refusal(self, method: str, headers: Headers) -> str | None:
+        """Return why a request is refused, or None."""
+        host, origin = headers.get("host", ""), headers.get("origin")
+        name = _host_name(f"//{host}")
+        if name != "localhost" and name not in self._names and not _is_address(name):  # DNS rebinding needs a name
+            return (
+                f"The host name {name!r} is not allowed. "
+                f"Pass it to `ottla serve --{self._service}-allow-host` or `ottla {self._service} --allow-host`."
+            )
+        if method in ("GET", "HEAD") or origin is None:
+            return None
+        is_own = origin.partition("://")[2] == host or _host_name(origin) in self._names  # a proxy may rewrite Host
+        return None if is_own else "Requests from other sites are not allowed."
+
+
+def _host_name(url: str) -> str:
+    try:
+        return urlsplit(url).hostname or ""
+    except ValueError:
+        return ""
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True

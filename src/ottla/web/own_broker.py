@@ -1,0 +1,31 @@
+"""Connect a service to the broker that it runs beside."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from ssl import SSLContext
+
+from ottla.client.cluster import ClusterSettings
+from ottla.client.connection import format_address
+from ottla.web.link import ListenerTarget
+from ottla.web.logins import MECHANISMS, LoginListener
+
+
+def login_listener(
+    target: ListenerTarget, defaults: ClusterSettings, certificate_of: Callable[[str], Awaitable[bytes]]
+) -> LoginListener:
+    """Return settings that reach the broker at its bound address: in a container, the advertised one may not work."""
+    context: SSLContext | None = None
+    if target.trust is not None:
+        from ottla.security.tls.contexts import client_context
+
+        context = client_context(target.trust)
+
+    async def resolve(host: str, port: int) -> tuple[str, int]:
+        if context is not None:  # trust the broker's current certificate, whoever issued it
+            context.load_verify_locations(cadata=await certificate_of(target.name))
+        return target.bound if (host, port) == target.advertised else (host, port)
+
+    cluster = replace(defaults, connection=replace(defaults.connection, ssl=context, resolve=resolve))
+    return LoginListener(format_address(*target.advertised), cluster, sorted(target.mechanisms, key=MECHANISMS.index))

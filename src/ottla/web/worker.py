@@ -1,0 +1,44 @@
+"""The main program of a child process that serves a port for its broker. It exits when the broker does."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from ottla.web.link import BrokerLink
+
+Serve = Callable[[socket.socket, BrokerLink], Coroutine[Any, Any, None]]
+
+
+def run_worker(serve: Serve) -> None:
+    """Call `serve` with the listening socket and the link that `supervisor` passed to this process."""
+    for number in (signal.SIGTERM, signal.SIGHUP):  # systemd signals every process of a service
+        signal.signal(number, signal.SIG_IGN)
+    asyncio.run(_run(serve, *(socket.socket(fileno=int(descriptor)) for descriptor in sys.argv[1:])))
+
+
+async def _run(serve: Serve, listener: socket.socket, to_broker: socket.socket) -> None:
+    link = BrokerLink(*await asyncio.open_unix_connection(sock=to_broker))
+    logging.basicConfig(format="%(message)s", handlers=[_LogForwarder(link)])
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(serve(listener, link))
+        await link.run()
+        os._exit(0)  # release the port at once: a killed broker's successor needs it
+
+
+class _LogForwarder(logging.Handler):
+    """Sends records to the broker, which writes them in its log format."""
+
+    def __init__(self, link: BrokerLink) -> None:
+        super().__init__()
+        self._link = link
+        self._loop = asyncio.get_running_loop()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._loop.call_soon_threadsafe(self._link.notify, "log", record.levelno, self.format(record))
