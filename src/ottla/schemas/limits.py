@@ -13,6 +13,9 @@ MAX_TOTAL_BYTES: Final = 4 << 20
 MAX_DEPTH: Final = 100
 """Nesting in a schema's text."""
 
+MAX_NAME_LENGTH: Final = 1000
+"""An Avro type's full name, or a JSON schema's URI. Nested definitions repeat it."""
+
 MAX_REFERENCES: Final = 500
 """The schemas that one schema references, directly or not."""
 
@@ -22,5 +25,11 @@ MAX_REFERENCE_DEPTH: Final = 32
 MAX_COMPARISON_STEPS: Final = 200_000
 """The pairs of types that one compatibility check may compare."""
 
-MAX_VALUE_DEPTH: Final = 200
+MAX_VALUE_DEPTH: Final = 128
 """Nesting in a key or value."""
+
+MAX_EXPANSION: Final = 100_000
+"""The values or steps that a schema may add to those which a key or value pays for with its own size."""
+
+MAX_VALUE_BYTES: Final = 64 << 20
+"""The size to which defaults may grow a key or value."""

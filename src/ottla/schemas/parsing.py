@@ -15,8 +15,17 @@ _MODULES: Final = {
 }
 
 
-def parse(source: Source) -> ParsedSchema:
-    """Validate a schema and resolve its references. Raises `InvalidSchema`."""
-    dependencies(source)  # enforces the limits for every format
-    parsed: ParsedSchema = import_module(_MODULES[source.type]).parse(source)
+def parse(source: Source, *, registered: bool = False) -> ParsedSchema:
+    """Validate a schema and resolve its references. Raises `InvalidSchema`.
+
+    Pass `registered` for a schema that a registry already holds. Other registries accept faults, such as invalid
+    defaults, that do not prevent decoding or comparing.
+    """
+    module = import_module(_MODULES[source.type])
+    parsed: ParsedSchema
+    if source.type == SchemaType.PROTOBUF:
+        dependencies(source)  # enforces the limits
+        parsed = module.parse(source)
+    else:
+        parsed = module.parse(source, registered=registered)
     return parsed

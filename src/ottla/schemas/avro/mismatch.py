@@ -1,0 +1,21 @@
+"""The error of the Avro encoder and decoder, which learns its place as it passes through the enclosing values."""
+
+from __future__ import annotations
+
+from ottla.schemas.model import InvalidValue
+from ottla.schemas.paths import path_of
+
+
+class Mismatch(Exception):
+    """A value does not match its type."""
+
+    def __init__(self, problem: str, path: tuple[str | int, ...] = ()) -> None:
+        self.problem = problem
+        self.path = path
+
+    def inside(self, step: str | int) -> Mismatch:
+        """Return this error as seen from the enclosing value."""
+        return Mismatch(self.problem, (step, *self.path))
+
+    def public(self) -> InvalidValue:
+        return InvalidValue(f"{path_of(self.path)}: {self.problem}")

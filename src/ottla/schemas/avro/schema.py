@@ -1,0 +1,69 @@
+"""An Avro schema with its references resolved."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Self
+
+from ottla.schemas.avro.decoder import decode
+from ottla.schemas.avro.encoder import Encoder, Form, encode
+from ottla.schemas.avro.mismatch import Mismatch
+from ottla.schemas.avro.parser import Parser
+from ottla.schemas.avro.printer import print_type
+from ottla.schemas.avro.resolution import Resolution
+from ottla.schemas.avro.types import NO_DEFAULT, Named, Record, Type
+from ottla.schemas.json_text import shown
+from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, Source
+from ottla.schemas.paths import path_of
+from ottla.schemas.references import dependencies
+
+
+class AvroSchema(ParsedSchema):
+    def __init__(self, root: Type, referenced: frozenset[str]) -> None:
+        self.root = root
+        self._referenced = referenced
+
+    def printed(self, *, normalize: bool = False) -> str:
+        return print_type(self.root, self._referenced, normalize=normalize)
+
+    def incompatibilities(self, writer: Self, *, lenient: bool = False) -> list[Incompatibility]:
+        return Resolution().run(self.root, writer.root)
+
+    def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
+        return decode(self.root, payload, as_json=as_json)
+
+    def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
+        return encode(self.root, value, Form.JSON if from_json else Form.PYTHON)
+
+
+def parse(source: Source, *, registered: bool = False) -> AvroSchema:
+    """Parse an Avro schema. A `registered` one may have the invalid names and defaults that older registries took."""
+    parser = Parser()
+    seen: set[str] = set()
+    for name, dependency in dependencies(source):
+        if name in seen:
+            continue  # two versions of one reference: a name can mean only one type
+        seen.add(name)
+        try:
+            parser.parse(dependency.text, check_names=False)
+        except InvalidSchema as error:
+            raise InvalidSchema(f"in the reference {shown(name)}: {error}") from None
+    root = parser.parse(source.text, check_names=not registered)
+    if not registered:
+        _check_defaults(parser.defined.values())
+    return AvroSchema(root, frozenset(parser.names.keys() - parser.defined.keys()))
+
+
+def _check_defaults(types: Iterable[Named]) -> None:
+    encoder = Encoder()
+    for record in types:
+        for field in record.fields.values() if isinstance(record, Record) else ():
+            if field.default is NO_DEFAULT:
+                continue
+            try:
+                encoder.write(field.type, field.default, Form.DEFAULT, 0)
+            except Mismatch as error:
+                path = path_of((record.name, field.name, *error.path))
+                raise InvalidSchema(f"{path}: invalid default: {error.problem}") from None
+            except InvalidValue as error:
+                raise InvalidSchema(f"{path_of((record.name, field.name))}: invalid default: {error}") from None

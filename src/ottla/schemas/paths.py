@@ -1,0 +1,17 @@
+"""Names the place in a schema or value that a message is about."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from ottla.schemas.json_text import shortened
+
+ROOT: Final = "(root)"
+_LENGTH: Final = 200
+
+
+def path_of(steps: Iterable[str | int]) -> str:
+    """Join field names, array indexes and `[]`, which stands for all items, as in `lines[2].price`."""
+    parts = (f"[{step}]" if isinstance(step, int) else step if step == "[]" else f".{step}" for step in steps)
+    return shortened("".join(parts).removeprefix("."), _LENGTH) or ROOT
