@@ -2,42 +2,24 @@
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Callable, Iterator
-from enum import Enum
+from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from ottla.cli.common.options import examples
 from ottla.cli.common.output import print_json, print_line
-from ottla.model import format_uuid
-from ottla.protocol.internal.framing import (
-    CoordinatorRecord,
-    RawCoordinatorRecord,
-    RawRecord,
-    decode_group_record,
-    decode_metadata_record,
-    decode_share_record,
-    decode_transaction_record,
-)
+from ottla.protocol.internal.framing import RawCoordinatorRecord, RawRecord, decode_metadata_record
+from ottla.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
 from ottla.protocol.primitives import DecodeError
-from ottla.protocol.schema import Struct
 from ottla.records.record import Record
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.tools.dump import NothingToShow, RecordReader, Row, dump_file, plain_record
 
 _SUFFIXES: Final = (".log", ".index", ".timeindex", ".txnindex", ".snapshot", "checkpoint", ".metadata", "quorum-state")
 """Suffixes of the files that can be dumped."""
-
-_UUID_BYTES: Final = 16
-_COORDINATOR_LOGS: Final[dict[str, Callable[[bytes, bytes | None], CoordinatorRecord | RawCoordinatorRecord]]] = {
-    "__consumer_offsets": decode_group_record,
-    "__transaction_state": decode_transaction_record,
-    "__share_group_state": decode_share_record,
-}
 
 
 @click.command(
@@ -101,7 +83,7 @@ def record_reader(path: Path) -> RecordReader:
     topic = path.absolute().parent.name.rpartition("-")[0]
     if topic == "__cluster_metadata":
         return read_metadata_record
-    decode = _COORDINATOR_LOGS.get(topic)
+    decode = COORDINATOR_TOPICS.get(topic)
     return plain_record if decode is None else lambda record: read_coordinator_record(record, decode)
 
 
@@ -115,9 +97,7 @@ def read_metadata_record(record: Record) -> Row:
     return {"type": type(decoded).__name__, "data": to_plain(decoded)}
 
 
-def read_coordinator_record(
-    record: Record, decode: Callable[[bytes, bytes | None], CoordinatorRecord | RawCoordinatorRecord]
-) -> Row:
+def read_coordinator_record(record: Record, decode: CoordinatorDecoder) -> Row:
     try:
         decoded = decode(record.key or b"", record.value)
     except DecodeError as error:
@@ -126,19 +106,7 @@ def read_coordinator_record(
         value = None if decoded.value is None else decoded.value.hex()
         return {"type": decoded.record_type, "key": decoded.key.hex(), "value": value}
     return {
-        "type": type(decoded.key).__name__.removesuffix("Key"),
+        "type": type_name(decoded.key),
         "key": to_plain(decoded.key),
         "value": None if decoded.value is None else to_plain(decoded.value),
     }
-
-
-def to_plain(value: Any) -> Any:
-    """Convert a decoded message to JSON types: ids as text, other bytes as base64."""
-    if isinstance(value, Struct):
-        return {field.name: to_plain(getattr(value, field.name)) for field in type(value).SCHEMA.fields}
-    if isinstance(value, bytes | memoryview):
-        data = bytes(value)
-        return format_uuid(data) if len(data) == _UUID_BYTES else base64.b64encode(data).decode()
-    if isinstance(value, list | tuple):
-        return [to_plain(one) for one in value]
-    return value.name if isinstance(value, Enum) else value
