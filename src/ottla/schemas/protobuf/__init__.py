@@ -1,0 +1,1 @@
+"""Protobuf schemas. `schema.parse` is the entry point."""

@@ -1,0 +1,127 @@
+"""A parsed Protobuf schema."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from typing import Any, Self
+
+from google.protobuf import message_factory
+from google.protobuf.descriptor_pb2 import DescriptorProto
+from google.protobuf.message import DecodeError, Message
+
+from ottla.schemas.limits import MAX_SCHEMA_BYTES
+from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
+from ottla.schemas.protobuf.built_in import built_in_texts
+from ottla.schemas.protobuf.checker import incompatibilities
+from ottla.schemas.protobuf.compiler import compile_source
+from ottla.schemas.protobuf.files import Files, qualified
+from ottla.schemas.protobuf.indexes import read_indexes, write_indexes
+from ottla.schemas.protobuf.printer import print_file
+from ottla.schemas.protobuf.values import read_message, write_message
+
+
+def parse(source: Source) -> ProtobufSchema:
+    """Compile a schema that is given as text or as a base64 `FileDescriptorProto`.
+
+    Raises `InvalidSchema`, or `OSError` if protoc cannot be run, such as without a temporary directory.
+    """
+    return ProtobufSchema(compile_source(source))
+
+
+def source_of(message: type[Message] | Message) -> Source:
+    """Return the file that declares a generated message, with a reference for each import that is not built in."""
+    sources: dict[str, Source] = {}
+
+    def visit(file: Any) -> Source:
+        if file.name not in sources:
+            imports = [each for each in file.dependencies if each.name not in built_in_texts()]
+            text = base64.b64encode(file.serialized_pb).decode()
+            sources[file.name] = Source(SchemaType.PROTOBUF, text, tuple((each.name, visit(each)) for each in imports))
+        return sources[file.name]
+
+    return visit(message.DESCRIPTOR.file)
+
+
+class ProtobufSchema(ParsedSchema):
+    """One `.proto` file with its imports. A record holds any of its messages."""
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+
+    def printed(self, *, normalize: bool = False) -> str:
+        """Return the same text whether the schema was given as text or as a descriptor."""
+        text = print_file(self._files, normalize=normalize)
+        if (size := len(text.encode())) > MAX_SCHEMA_BYTES:  # it could be stored but never parsed again
+            raise InvalidSchema(f"the schema has {size} bytes once it is formatted; the limit is {MAX_SCHEMA_BYTES}")
+        return text
+
+    def serialized(self) -> str:
+        """Return the schema as a base64 `FileDescriptorProto`."""
+        return base64.b64encode(self._files.root.SerializeToString()).decode()
+
+    def incompatibilities(self, writer: Self, *, lenient: bool = False) -> list[Incompatibility]:
+        """Return why this schema cannot read what `writer` wrote. `lenient` has no effect."""
+        return incompatibilities(self._files, writer._files)
+
+    def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
+        """Decode message indexes and the message that they name into a dict. Raises `InvalidValue`."""
+        indexes, data = read_indexes(bytes(payload))
+        name = self._names.get(indexes)
+        if name is None:
+            raise InvalidValue(f"the schema has no message with the indexes {list(indexes)}")
+        try:
+            return read_message(self._message_class(name).FromString(data), as_json)
+        except (DecodeError, ValueError, RecursionError) as error:
+            raise InvalidValue(f"the record is not a valid {name}: {error}") from None
+
+    def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
+        """Encode a dict or a generated message, with its message indexes. Raises `InvalidValue`.
+
+        `message` is a message's name, with or without the package. A generated message selects its own.
+        """
+        if isinstance(value, Message):
+            name = self._select(f".{value.DESCRIPTOR.full_name}")
+            if message is not None and self._select(message) != name:
+                raise InvalidValue(f"expected a {message}, got a {name}")
+            content: Any = value
+        else:
+            name = self._select(message)
+            content = self._message_class(name)()
+            write_message(content, value, from_json)
+        if missing := content.FindInitializationErrors():
+            raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}")
+        return self._prefixes[name] + content.SerializeToString(deterministic=True)
+
+    @cached_property
+    def _names(self) -> dict[tuple[int, ...], str]:
+        return dict(_indexed(self._files.root.message_type, self._files.root.package, ()))
+
+    @cached_property
+    def _prefixes(self) -> dict[str, bytes]:
+        return {name: write_indexes(indexes) for indexes, name in self._names.items()}
+
+    def _select(self, message: str | None) -> str:
+        if not self._prefixes:
+            raise InvalidValue("the schema declares no message")
+        if message is None:
+            return self._names[0,]
+        for name in (qualified(self._files.root.package, message), message.removeprefix(".")):
+            if name in self._prefixes:
+                return name
+        declared = ", ".join(list(self._prefixes)[:20])
+        raise InvalidValue(f"the schema has no message {message.removeprefix('.')!r}; it declares {declared}")
+
+    def _message_class(self, name: str) -> type[Message]:
+        return message_factory.GetMessageClass(self._files.pool.FindMessageTypeByName(name))
+
+
+def _indexed(
+    messages: Iterable[DescriptorProto], scope: str, outer: tuple[int, ...]
+) -> Iterator[tuple[tuple[int, ...], str]]:
+    for index, message in enumerate(messages):
+        if not message.options.map_entry:
+            name = qualified(scope, message.name)
+            yield (*outer, index), name
+            yield from _indexed(message.nested_type, name, (*outer, index))
