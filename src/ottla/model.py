@@ -32,6 +32,9 @@ NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
 NO_SEQUENCE: Final = -1
 
+PRODUCER_ID_RANGE_BITS: Final = 40
+"""A cluster issues producer ids that differ only in this many low bits, so a mirror can keep clear of its source's."""
+
 
 class TopicPartition(NamedTuple):
     """One partition of a named topic."""

@@ -44,6 +44,7 @@ from ottla.errors import (
 )
 from ottla.health import Health
 from ottla.model import (
+    NO_OFFSET,
     OFFSETS_TOPIC,
     TopicId,
     TopicPartition,
@@ -318,6 +319,14 @@ class Broker:
         """
         if self.coordinators.is_closed:
             raise NotLeaderOrFollower
+        mirror = partition.mirror
+        if mirror is not None:
+            producer = partition.find_producer(marker.producer.producer_id)
+            if producer is None or producer.txn_first_offset == NO_OFFSET:
+                done(None)  # the transaction added this partition but could not write to it, and must still end
+                return
+            if marker.is_commit or not mirror.is_promoting:
+                partition.check_not_mirrored()
         if not partition.is_epoch_written:
             self.topics.prepare_first_append(partition)
         topic, number = partition.topic_partition

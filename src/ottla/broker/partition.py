@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from ottla.broker.mirror_state import MirrorState, refuse_write
 from ottla.broker.runtime.lease import Lease
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
@@ -141,6 +142,7 @@ class Partition:
         "leader_id",
         "lease",
         "load_error",
+        "mirror",
         "produced_bytes",
         "produced_records",
         "rules",
@@ -167,12 +169,28 @@ class Partition:
         self._log = log
         self.config = config
         self.rules = ProduceRules.from_config(config)
+        self.mirror: MirrorState | None = None
+        """Set while the topic is a mirror, which only `broker/mirror.py` may write to."""
+        self._follow_mark()
 
     def configure(self, config: LogConfig) -> None:
         """Apply a new topic configuration to the partition and its log."""
         self.config = config
         self.rules = ProduceRules.from_config(config)
+        self._follow_mark()
         self._log.configure(self.topic_partition, config)
+
+    def _follow_mark(self) -> None:
+        if self.config.ottla_mirror:
+            self.mirror = mirror = self.mirror or MirrorState()
+            mirror.follow(self.config.ottla_mirror)
+        else:
+            self.mirror = None
+
+    def check_not_mirrored(self) -> None:
+        """Raise `PolicyViolation` if the topic is a mirror."""
+        if self.mirror is not None:
+            raise refuse_write(self.topic_partition.topic)
 
     def check_leader(self) -> None:
         """Raise `NotLeaderOrFollower` unless this broker may serve the partition now, or why it failed to load."""
@@ -203,6 +221,8 @@ class Partition:
 
         Raises a `KafkaError` for a rejected batch: `RecordValidationFailed` if individual records are invalid.
         """
+        if self.mirror is not None:
+            raise refuse_write(self.topic_partition.topic)
         batch = validate_produced(
             records, self.rules, now_ms, is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
         )
@@ -225,6 +245,8 @@ class Partition:
         Nothing is appended if this raises. Pass the remaining batches to `append`, which validates them again. Do not
         use this for LogAppendTime topics, whose validation modifies the batch.
         """
+        if self.mirror is not None:
+            return ()
         valid: list[ValidatedBatch] = []
         for records in batches:
             try:
@@ -235,6 +257,17 @@ class Partition:
         for index in range(len(tickets)):
             self._count(valid[index])
         return tickets
+
+    def append_copy(self, batch: memoryview, record_count: int) -> Ticket:
+        """Append a batch of a mirror's source as it is, at the log end. Raises as `RecordLog.begin_append`."""
+        ticket = self._log.begin_append(self.topic_partition, batch, self.leader_epoch, AppendOrigin.REPLICATION)
+        self.produced_records += record_count
+        self.produced_bytes += len(batch)
+        return ticket
+
+    def advance_log_start(self, offset: int) -> None:
+        """Follow the log start offset of a mirror's source. Raises as `RecordLog.delete_records`."""
+        self._log.delete_records(self.topic_partition, offset)
 
     def _count(self, batch: ValidatedBatch) -> None:
         self.produced_records += int(batch.count)
@@ -298,8 +331,10 @@ class Partition:
     def delete_records(self, before_offset: int) -> int:
         """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
 
-        Raises `PolicyViolation` if cleanup.policy is only `compact`, `OffsetOutOfRange` above the high watermark.
+        Raises `PolicyViolation` for a mirror or if cleanup.policy is only `compact`, and `OffsetOutOfRange` above the
+        high watermark.
         """
+        self.check_not_mirrored()
         if self.config.cleanup_policy == {"compact"}:
             raise PolicyViolation("cannot delete records: the topic's cleanup.policy does not include delete")
         if before_offset == HIGH_WATERMARK:

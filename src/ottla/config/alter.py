@@ -21,7 +21,7 @@ from ottla.config.client_metrics_settings import validate_client_metrics_configs
 from ottla.config.group_settings import validate_group_configs
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import LIST, Setting
-from ottla.config.topic_settings import FORMAT, TOPIC_SETTINGS, validate_topic_configs
+from ottla.config.topic_settings import FORMAT, MIRROR, TOPIC_SETTINGS, validate_topic_configs
 from ottla.config.values import JAVA_BLANKS
 from ottla.errors import InvalidConfig, InvalidRequest
 
@@ -88,7 +88,7 @@ def replace_all(
     if resource.type is ResourceType.BROKER_LOGGER:
         raise InvalidRequest("logger levels require IncrementalAlterConfigs")
     _check_names(resource, [name for name, _ in values])
-    result: dict[str, str | None] = {name: None for name in current if name != FORMAT}
+    result: dict[str, str | None] = {name: None for name in current if name not in (FORMAT, MIRROR)}
     for name, value in values:
         if value is None:
             raise InvalidRequest(f"{name} needs a value")
@@ -109,6 +109,8 @@ def check_values(
         validate_topic_configs(values)
         if FORMAT in changes:
             raise InvalidConfig(f"{FORMAT}: the format cannot be changed after the topic is created")
+        if MIRROR in changes:
+            raise InvalidConfig(f"{MIRROR} cannot be changed; `ottla mirror promote` makes a mirror writable")
     elif resource.type is ResourceType.GROUP:
         validate_group_configs(values, broker)
     elif resource.type is ResourceType.CLIENT_METRICS:

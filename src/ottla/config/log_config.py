@@ -47,6 +47,7 @@ class LogConfig(NamedTuple):
     segment_jitter_ms: int = 0
     segment_ms: int = 604_800_000
     ottla_format: str = KAFKA_FORMAT
+    ottla_mirror: str = ""
 
     @property
     def is_jafka(self) -> bool:
@@ -74,6 +75,8 @@ class LogConfig(NamedTuple):
             values[field] = value
         values["cleanup_policy"] = frozenset(values["cleanup_policy"])
         values["message_timestamp_type"] = TIMESTAMP_TYPES[values["message_timestamp_type"]]
+        if values["ottla_mirror"]:  # it follows the source's log start instead, so it outlives a lost source
+            values["retention_ms"] = values["retention_bytes"] = -1
         return cls(**values)
 
 

@@ -16,6 +16,7 @@ THROTTLED_REPLICAS: Final = Items(r"[0-9]+:[0-9]+", "[partitionId]:[brokerId],[p
 FORMAT: Final = "ottla.format"
 KAFKA_FORMAT: Final = "kafka"
 JAFKA_FORMAT: Final = "jafka"
+MIRROR: Final = "ottla.mirror"
 
 KAFKA_TOPIC_SETTINGS: Final = table(
     Setting("cleanup.policy", LIST, ("delete",), list_of("compact", "delete", may_be_empty=True), MEDIUM,
@@ -132,6 +133,9 @@ OTTLA_TOPIC_SETTINGS: Final = table(
     Setting(FORMAT, STRING, KAFKA_FORMAT, one_of(KAFKA_FORMAT, JAFKA_FORMAT), MEDIUM, internal=True,
             doc="The topic's file format: `kafka`, or `jafka` for topics created by Jafka clients. All clients can "
                 "read both."),
+    Setting(MIRROR, STRING, "", None, MEDIUM, internal=True,
+            doc="Marks a read-only copy of a topic in another cluster, and names that source. Only `ottla mirror` "
+                "changes it."),
 )  # fmt: skip
 """Ottla's topic settings, which are described only when set."""
 
@@ -168,3 +172,16 @@ def _check_together(values: Mapping[str, Value]) -> None:
     policies = values.get("cleanup.policy")
     if values.get(FORMAT) == JAFKA_FORMAT and isinstance(policies, tuple) and "compact" in policies:
         raise InvalidConfig("cleanup.policy: messages of Jafka have no keys to compact by")
+    if MIRROR in values:
+        _check_mirror(values)
+
+
+def _check_mirror(values: Mapping[str, Value]) -> None:
+    from ottla.config.mirror_mark import MirrorMark
+
+    try:
+        MirrorMark.parse(str(values[MIRROR]))
+    except ConfigError as error:
+        raise InvalidConfig(str(error)) from None
+    if values.get(FORMAT) == JAFKA_FORMAT:
+        raise InvalidConfig(f"{MIRROR}: a topic in Jafka's format cannot be a mirror")

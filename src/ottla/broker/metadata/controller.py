@@ -25,7 +25,12 @@ from ottla.broker.metadata.create_topics import (
 from ottla.broker.metadata.decision import Committed, Decide, Decision, ResultT
 from ottla.broker.metadata.features import KRAFT_VERSION
 from ottla.broker.metadata.image import MetadataView, TopicImage
-from ottla.broker.metadata.producer_ids import ProducerIdBlock, ProducerIds, decide_producer_id_block
+from ottla.broker.metadata.producer_ids import (
+    ProducerIdBlock,
+    ProducerIds,
+    decide_producer_id_block,
+    decide_producer_id_range,
+)
 from ottla.broker.metadata.quorum import QuorumImage
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import (
@@ -45,6 +50,7 @@ from ottla.protocol.primitives import DecodeError
 
 if TYPE_CHECKING:
     from ottla.broker.metadata.alter_configs import AlterConfigsResults, ConfigAlteration
+    from ottla.broker.metadata.change_mirrors import MirrorChange
     from ottla.broker.metadata.create_partitions import CreatePartitionsResults, GrownTopic
     from ottla.broker.metadata.delete_topics import DeletedTopic, TopicReference
     from ottla.broker.metadata.reassign_partitions import Reassignment, ReassignmentResults
@@ -319,9 +325,27 @@ class MetadataController(ABC):
         )
         return self.change(decide)
 
+    def change_mirrors(self, changes: Sequence[MirrorChange]) -> Steps[Committed[list[str]]]:
+        """Change the marks and partition counts of mirrored topics, and return their names."""
+        from ottla.broker.metadata.change_mirrors import decide_mirror_changes
+
+        decide = partial(
+            decide_mirror_changes,
+            self._state,
+            changes,
+            directory_id=self._identity.directory_id,
+            is_closed=self.settings.values.is_closed,
+        )
+        return self.change(decide, needs_space=True)
+
+    def raise_producer_ids(self, above_id: int) -> Steps[Committed[None]]:
+        """Make every broker issue producer ids from a range above that of `above_id`."""
+        decide = partial(decide_producer_id_range, self._state, above_id, broker_epoch=self._broker_epoch)
+        return self.change(decide, needs_space=True)
+
     def next_producer_id(self) -> Steps[Committed[int]]:
         """Allocate a producer id, with the ticket of its block if that is not durable yet."""
-        while (producer_id := self._producer_ids.take()) is None:
+        while (producer_id := self._producer_ids.take(self._state.next_producer_id)) is None:
             block, ticket = yield from self._submit(self._decide_producer_id_block, needs_space=True)
             if block is not None:
                 self._producer_ids.refill(block)

@@ -13,6 +13,8 @@ from ottla.broker.metadata.leaders import target_replicas
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.placement import Candidates, check_assignment, new_partition, place_replicas
 from ottla.broker.metadata.records import MetadataRecord
+from ottla.broker.mirror_state import refuse_write
+from ottla.config.topic_settings import MIRROR
 from ottla.errors import (
     InvalidPartitions,
     InvalidReplicaAssignment,
@@ -25,11 +27,15 @@ from ottla.errors import (
 
 @dataclass(frozen=True, slots=True)
 class GrownTopic:
-    """A topic to grow to `count` partitions, optionally with the replicas of each new one."""
+    """A topic to grow to `count` partitions, optionally with the replicas of each new one.
+
+    Only a request that `follows_source` may grow a mirror.
+    """
 
     name: str
     count: int
     assignments: Sequence[Sequence[int]] | None = None
+    follows_source: bool = False
 
 
 CreatePartitionsResults = Mapping[str, KafkaError | None]
@@ -77,6 +83,8 @@ def _grow(view: MetadataView, request: GrownTopic, candidates: Candidates, direc
         raise UnknownTopicOrPartition
     if topic.is_internal and view.is_clustered:
         raise InvalidPartitions(f"{topic.name} cannot grow: the brokers would disagree about each key's coordinator.")
+    if MIRROR in topic.configs and not request.follows_source:
+        raise refuse_write(topic.name)
     first = len(topic.partitions)
     if request.count < first:
         raise InvalidPartitions(

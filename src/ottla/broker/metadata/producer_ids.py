@@ -1,6 +1,9 @@
 """Producer id allocation, from blocks of 1,000 that are recorded before use.
 
 The rest of a block is skipped after a restart, so an id is never reused.
+
+Ids are divided into ranges of 2^40, and a cluster issues ids from one range. The target of a mirror moves to a range
+above its source's, because a partition would take two producers with the same id for one.
 """
 
 from __future__ import annotations
@@ -10,10 +13,13 @@ from typing import Final, NamedTuple
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import ProducerIdsRecord
-from ottla.errors import UnknownServerError
+from ottla.errors import InvalidRequest, UnknownServerError
+from ottla.model import PRODUCER_ID_RANGE_BITS
 
 PRODUCER_IDS_PER_BLOCK: Final = 1_000
 _LAST_PRODUCER_ID: Final = 2**63 - 1
+_FIRST_RESERVED_ID: Final = 2**62
+"""The ids from here on belong to the schema registry."""
 
 
 class ProducerIdBlock(NamedTuple):
@@ -33,6 +39,15 @@ def decide_producer_id_block(view: MetadataView, *, broker_epoch: int) -> Decisi
     return Decision([record], block)
 
 
+def decide_producer_id_range(view: MetadataView, above_id: int, *, broker_epoch: int) -> Decision[None]:
+    """Move to the range after that of `above_id`, unless the cluster is there or further. Raises `InvalidRequest`."""
+    first_id = ((above_id >> PRODUCER_ID_RANGE_BITS) + 1) << PRODUCER_ID_RANGE_BITS
+    if first_id >= _FIRST_RESERVED_ID:
+        raise InvalidRequest(f"There is no range of producer ids above {above_id}.")
+    record = ProducerIdsRecord(broker_id=view.node_id, broker_epoch=broker_epoch, next_producer_id=first_id)
+    return Decision([record] if view.next_producer_id < first_id else [], None)
+
+
 class ProducerIds:
     """The unused rest of this broker's block."""
 
@@ -48,8 +63,13 @@ class ProducerIds:
     def refill(self, block: ProducerIdBlock) -> None:
         self._next_id, self._end_id = block
 
-    def take(self) -> int | None:
-        """Return an id that is unique in the cluster, or None if the block is used up."""
+    def take(self, next_block_id: int) -> int | None:
+        """Return an id that is unique in the cluster, or None if the block is used up.
+
+        The block is discarded if the cluster's next one, which starts at `next_block_id`, is in another range.
+        """
+        if self._end_id >> PRODUCER_ID_RANGE_BITS < next_block_id >> PRODUCER_ID_RANGE_BITS:
+            self._next_id = self._end_id
         if self.is_empty:
             return None
         self._next_id += 1

@@ -131,6 +131,7 @@ class Participant:
                 continue
             try:
                 partition = self._leader.partition(*key)
+                partition.check_not_mirrored()
                 if partition.config.is_jafka:
                     raise UnsupportedForMessageFormat(f"{key} has ottla.format=jafka, which cannot store transactions")
                 if self._needs_coordinator(verification, partition):

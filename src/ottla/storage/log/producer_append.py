@@ -23,10 +23,11 @@ class ProducerAppend:
         self._marker: EndTransactionMarker | None = None
 
     def check(self, producers: ProducerStates, origin: AppendOrigin, transaction_version: int) -> ProducedBatch | None:
+        """Return the original of a duplicate. A mirror accepts whatever its source accepted."""
         if not self._is_control:
             return producers.check(self._metadata, origin)
         self._marker = marker_of(RecordBatch(self._batch))
-        if self._marker is not None:
+        if self._marker is not None and origin is not AppendOrigin.REPLICATION:
             producers.check_marker(
                 self._metadata.producer_id, self._metadata.producer_epoch, self._marker, transaction_version
             )

@@ -275,6 +275,8 @@ class ProducerStates:
 
         Raises `InvalidProducerEpoch`, `OutOfOrderSequenceNumber`, `InvalidTxnState`.
         """
+        if origin is _REPLICATION:
+            return None
         state = self._producers.get(batch.producer_id)
         if state is None:
             state = ProducerState(batch.producer_id)
@@ -283,8 +285,7 @@ class ProducerStates:
             duplicate = state.find_duplicate(batch.producer_epoch, batch.base_sequence, last_sequence)
             if duplicate is not None:
                 return duplicate
-        if origin is not _REPLICATION:
-            check_epoch(state, batch.producer_epoch)
+        check_epoch(state, batch.producer_epoch)
         if origin is _CLIENT:
             check_sequence(state, batch.producer_epoch, batch.base_sequence)
         if state.current_txn_first_offset is not None and not batch.is_transactional:

@@ -17,10 +17,12 @@ from ottla.broker.metadata.create_topics import CreatedTopic, NewTopic
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.broker.security.quotas import MUTATIONS
+from ottla.config.topic_settings import MIRROR
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorization import denial
 from ottla.dialects.kafka.responses import RequestContext, Settled, map_in_steps
 from ottla.errors import (
+    ClusterAuthorizationFailed,
     KafkaError,
     RequestTimedOut,
     ThrottlingQuotaExceeded,
@@ -62,10 +64,14 @@ def handle(request: CreateTopicsRequest, context: RequestContext) -> Steps[Settl
 
 def unauthorized(topics: list[NewTopic], context: RequestContext) -> Steps[dict[str, KafkaError]]:
     """Return the topics that the client may not create."""
+    rejected: dict[str, KafkaError] = {}
+    mirrors = [topic.name for topic in topics if topic.configs and MIRROR in dict(topic.configs)]
+    if mirrors and not context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER):
+        rejected = dict.fromkeys(mirrors, ClusterAuthorizationFailed("Creating a mirror needs CLUSTER_ACTION."))
     if context.allows(Operation.CREATE, Resource.CLUSTER, log=False):
-        return {}
+        return rejected
     errors = yield from map_in_steps(topics, lambda one: denial(context, Operation.CREATE, Resource.TOPIC, one.name))
-    return {topic.name: error for topic, error in zip(topics, errors, strict=True) if error is not None}
+    return rejected | {topic.name: error for topic, error in zip(topics, errors, strict=True) if error is not None}
 
 
 def over_quota(topics: list[NewTopic], context: RequestContext, *, may_reject: bool) -> Steps[dict[str, KafkaError]]:

@@ -10,6 +10,8 @@ first failure:
 
 With acks=0 there is no response, and an error closes the connection. Under `ottla.flush.policy=fsync`, both acks=1 and
 acks=all wait for the flush. A partition that is listed twice is appended once (`produce_duplicates`).
+
+A request with the mirror's tagged field goes to `produce_mirror` instead.
 """
 
 from __future__ import annotations
@@ -64,6 +66,7 @@ from ottla.protocol.messages.produce import (
     ProduceResponse,
     TopicProduceData,
 )
+from ottla.protocol.mirror_tag import find_payload
 from ottla.records.validation import check_request, has_transactional_batch
 
 if TYPE_CHECKING:
@@ -99,6 +102,12 @@ VERIFICATION_ERRORS: Final = (InvalidTxnState, NotEnoughReplicas)
 
 
 def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[Settled]:
+    if request.unknown_tags and (payload := find_payload(request.unknown_tags)) is not None:
+        from ottla.dialects.kafka.handlers.produce_mirror import handle_copy
+
+        if not context.is_long:
+            copy_records(request.topic_data)
+        return handle_copy(request, payload, context)
     produce = _Produce(request, context)
     if context.is_long:
         return produce.run_in_steps(request)

@@ -1,0 +1,49 @@
+"""`MirrorState`: what the leader of a mirrored partition knows about its source."""
+
+from __future__ import annotations
+
+from ottla.errors import PolicyViolation
+from ottla.model import NO_OFFSET
+
+
+class MirrorState:
+    """The state in the topic's mark, and the copier's last report, which is kept only in memory."""
+
+    __slots__ = ("_caught_up_at", "is_copying", "is_promoting", "problem", "source_end")
+
+    def __init__(self) -> None:
+        self.is_copying = False
+        self.is_promoting = False
+        self.source_end = NO_OFFSET
+        """The source's high watermark, or -1 before the first report."""
+        self.problem: str | None = None
+        """Why the copier has stopped this partition."""
+        self._caught_up_at: float | None = None
+
+    def follow(self, setting: str) -> None:
+        """Apply the topic's mark. One that a later release wrote allows no write at all."""
+        from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
+        from ottla.config.values import ConfigError
+
+        try:
+            state = MirrorMark.parse(setting).state
+        except ConfigError:
+            state = ""
+        self.is_copying, self.is_promoting = state == COPYING, state == PROMOTING
+
+    def note_progress(self, source_end: int, high_watermark: int, now: float) -> None:
+        """Record a copy that succeeded. `now` is in monotonic seconds."""
+        self.source_end, self.problem = source_end, None
+        if high_watermark >= source_end or self._caught_up_at is None:
+            self._caught_up_at = now
+
+    def lag_seconds(self, now: float) -> float:
+        """Return the time since the copy was last complete, or else since the first report or call."""
+        if self._caught_up_at is None:
+            self._caught_up_at = now
+        return now - self._caught_up_at
+
+
+def refuse_write(topic: str) -> PolicyViolation:
+    """Return the error for a change to a mirrored topic. Clients do not retry it."""
+    return PolicyViolation(f"The topic {topic} is a read-only mirror; `ottla mirror promote` makes it writable.")

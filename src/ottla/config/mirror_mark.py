@@ -1,0 +1,63 @@
+"""The value of the topic setting `ottla.mirror`, which marks a topic as the copy of one in another cluster."""
+
+from __future__ import annotations
+
+import json
+from typing import Final, NamedTuple
+
+from ottla.config.values import ConfigError
+
+VERSION: Final = 1
+
+COPYING: Final = "copying"
+"""The topic accepts copied batches and no other writes."""
+PROMOTING: Final = "promoting"
+"""The topic accepts only the markers that abort its open transactions."""
+
+
+class MirrorMark(NamedTuple):
+    """Where a mirrored topic comes from, and what it accepts.
+
+    Attributes:
+        cluster_id: The source's cluster id.
+        topic_id: The source's topic id, as text.
+        address: The source's bootstrap addresses. Credentials are never stored.
+        state: `COPYING` or `PROMOTING`.
+        complete_ms: For a compacted topic, a time at which the copy had missed no tombstone or marker.
+        diverged: The partitions of a compacted topic whose records the source has lost.
+    """
+
+    cluster_id: str
+    topic_id: str
+    address: str = ""
+    state: str = COPYING
+    complete_ms: int = 0
+    diverged: tuple[int, ...] = ()
+
+    def format(self) -> str:
+        """Return the setting's value."""
+        return json.dumps({"version": VERSION, **self._asdict()}, separators=(",", ":"))
+
+    @classmethod
+    def parse(cls, text: str) -> MirrorMark:
+        """Read the setting's value. Raises `ConfigError` if it is invalid or has another version."""
+        try:
+            fields = json.loads(text)
+            version = fields.pop("version")
+        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+            raise _invalid() from None
+        if version != VERSION:
+            raise ConfigError(f"ottla.mirror has version {version!r} (expected {VERSION}); use a newer Ottla")
+        try:
+            mark = cls(**{**fields, "diverged": tuple(fields.get("diverged", ()))})
+        except TypeError:
+            raise _invalid() from None
+        has_texts = all(isinstance(one, str) for one in (mark.cluster_id, mark.topic_id, mark.address))
+        has_numbers = all(isinstance(one, int) for one in (mark.complete_ms, *mark.diverged))
+        if not has_texts or not has_numbers or mark.state not in (COPYING, PROMOTING):
+            raise _invalid()
+        return mark
+
+
+def _invalid() -> ConfigError:
+    return ConfigError("ottla.mirror has an invalid value; only `ottla mirror` should set it")

@@ -1,0 +1,88 @@
+"""What `ottla mirror` adds to a Produce request and its response, in one tagged field of each.
+
+The field holds a 16-bit version and a message. Its `partitions` match the partitions of the Produce message in order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from ottla.protocol.codec import decode, encode
+from ottla.protocol.mirror_tag import MIRROR_TAG
+from ottla.protocol.schema import Message, Struct, UnknownTag, array, boolean, int16, int32, int64, string, uuid
+
+VERSION: Final = 0
+PRODUCE_VERSION: Final = 13
+"""The version of the Produce request, which identifies topics by id."""
+_VERSION_BYTES: Final = 2
+
+M = TypeVar("M", bound=Message)
+
+
+class CopiedPartition(Struct):
+    """The copier's report. Without `expected_end` or `problem`, the partition is only described.
+
+    A copy is refused unless the log ends at `expected_end`. `fill_to` is where the log must end if that is past the
+    batches. `probe_offset` requests `is_blank`.
+    """
+
+    expected_end: int = int64(default=-1)
+    fill_to: int = int64(default=-1)
+    source_start: int = int64(default=-1)
+    source_end: int = int64(default=-1)
+    probe_offset: int = int64(default=-1)
+    problem: str | None = string(nullable="0+", default=None)
+
+
+class ChangedTopic(Struct):
+    """Replaces or removes a topic's mark if it is still `expected_mark`, and grows the topic to `partitions`."""
+
+    topic_id: bytes = uuid()
+    expected_mark: str = string()
+    mark: str | None = string(nullable="0+", default=None)
+    partitions: int = int32()
+
+
+class MirrorRequest(Message, versions="0", flexible="0+"):
+    """Partitions to copy or describe, and changes to the metadata. All `topics` change together or none does."""
+
+    partitions: list[CopiedPartition] = array(CopiedPartition)
+    topics: list[ChangedTopic] = array(ChangedTopic)
+    producer_ids_above: int = int64(default=-1)
+
+
+class PartitionState(Struct):
+    """A partition as its leader sees it. `source_end` is -1 until a copier has reported to this leader.
+
+    `is_blank` means that no batch lies between `probe_offset` and the high watermark.
+    """
+
+    is_mirror: bool = boolean()
+    is_copying: bool = boolean()
+    is_blank: bool = boolean()
+    log_start: int = int64()
+    high_watermark: int = int64()
+    log_end: int = int64()
+    source_end: int = int64(default=-1)
+    lag_ms: int = int64(default=-1)
+    problem: str | None = string(nullable="0+", default=None)
+
+
+class MirrorResponse(Message, versions="0", flexible="0+"):
+    """The error is that of the whole request. Those of partitions are in the Produce response."""
+
+    error_code: int = int16()
+    error_message: str | None = string(nullable="0+", default=None)
+    next_producer_id: int = int64()
+    partitions: list[PartitionState] = array(PartitionState)
+
+
+def as_tags(message: Message) -> Sequence[UnknownTag]:
+    """Return the tagged fields that carry a message."""
+    return [UnknownTag(MIRROR_TAG, VERSION.to_bytes(_VERSION_BYTES) + encode(message, VERSION))]
+
+
+def from_payload(cls: type[M], payload: bytes) -> M:
+    """Decode the tagged field's content. Raises `UnsupportedVersion` or `DecodeError`."""
+    return decode(cls, int.from_bytes(payload[:_VERSION_BYTES]), payload, _VERSION_BYTES)
