@@ -1,10 +1,13 @@
 """The broker's background work shows in health while it fails, and resumes without a restart."""
 
 import asyncio
+import errno
+import sys
+from unittest.mock import patch
 
 import pytest
 
-from ottla.errors import KafkaStorageError
+from ottla.errors import CoordinatorNotAvailable, KafkaStorageError
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
@@ -13,9 +16,16 @@ from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.model import Transaction
 from tests.simulation.scripted import simulated
 
+NO_DESCRIPTORS = OSError(errno.EMFILE, "Too many open files")
+
 
 def problems(world):
     return "\n".join(problem.message for problem in world.machine.process.server.broker.health.problems())
+
+
+def without_descriptors(constructor):
+    """Fail the first use of a class as its import would. Imports do not go through the simulated disk."""
+    return patch(f"ottla.{constructor}.__init__", side_effect=NO_DESCRIPTORS)
 
 
 async def after_next_write(world):
@@ -111,6 +121,42 @@ async def test_a_coordinator_first_used_without_descriptors_recovers(world, clie
 
 
 @simulated()
+async def test_a_coordinator_that_could_not_be_imported_starts_later(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    with without_descriptors("broker.groups.coordinator.GroupCoordinator"):
+        with pytest.raises(CoordinatorNotAvailable):
+            await client.find_coordinator(GROUP, "g")
+        assert "cannot start a coordinator, retrying: [Errno 24]" in problems(world)
+    await client.must(client.commit_offset, "g", partition)
+    assert not problems(world)
+
+
+@simulated()
+async def test_a_transaction_ends_although_the_marker_writer_could_not_be_imported(world, client):
+    await open_transaction(world, client)
+    await world.machine.stop()
+    await world.machine.start()
+    with without_descriptors("broker.transactions.participant.Participant"):
+        await asyncio.sleep(2 * MINUTE)
+        assert "cannot write a transaction marker" in problems(world)
+    await asyncio.sleep(MINUTE)
+    await client.check_transactions_ended()
+
+
+@simulated({"log.cleaner.backoff.ms": HOUR * 1000})
+async def test_compaction_is_reported_until_its_compiled_modules_can_be_loaded(world, client):
+    topic = await client.create("t", 1, {"cleanup.policy": "compact", "segment.ms": 1})
+    for _ in range(2):
+        await client.append(topic.partitions[0])
+        await asyncio.sleep(1)
+    with patch.dict(sys.modules, {"ottla.storage.cleanup.cleaner": None}):  # raises `ImportError`, as dlopen does
+        await asyncio.sleep(MINUTE)
+        assert "compaction cannot start" in problems(world)
+    await asyncio.sleep(2)
+    assert not problems(world)
+
+
+@simulated()
 async def test_a_failing_metadata_snapshot_is_reported(world, client):
     await client.create("t", 1, {})
     world.device.capacity_bytes = 0
@@ -139,6 +185,16 @@ async def test_the_directory_of_a_moved_log_is_recorded_once_the_disk_works(worl
     world.device.capacity_bytes = 0
     broker._note_moved(broker.partition("t", 0).topic_partition, directory_id)
     world.device.heal()
+    await asyncio.sleep(5)
+    assert broker.image.topic("t").partitions[0].directories == (directory_id,)
+
+
+@simulated({"log.dirs": "/data,/more"})
+async def test_the_directory_of_a_moved_log_is_recorded_after_a_failed_import(world, client):
+    await client.create("t", 1, {})
+    broker, directory_id = world.machine.process.server.broker, b"d" * 16
+    with patch("ottla.broker.metadata.assign_directory.decide_assign_directory", side_effect=NO_DESCRIPTORS):
+        broker._note_moved(broker.partition("t", 0).topic_partition, directory_id)
     await asyncio.sleep(5)
     assert broker.image.topic("t").partitions[0].directories == (directory_id,)
 

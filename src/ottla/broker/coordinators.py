@@ -5,12 +5,14 @@ Each is created on first use, which keeps its imports out of startup.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.leadership import Leadership
 from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.retries import Retries
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.engine import (
@@ -19,6 +21,7 @@ from ottla.engine import (
 )
 from ottla.errors import (
     CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
     RequestTimedOut,
 )
 from ottla.model import (
@@ -34,6 +37,8 @@ if TYPE_CHECKING:
     from ottla.broker.share.host import ShareHost
     from ottla.broker.transactions.coordinator import TransactionCoordinator
 
+_log = logging.getLogger(__name__)
+
 COORDINATOR_TOPICS: Final = (OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC)
 
 
@@ -47,6 +52,7 @@ class Coordinators:
         self._store = store
         self._leadership = leadership
         self._peers = peers
+        self._retries = Retries("coordinator", broker.health, broker.timers, broker.clock, _log)
         self._groups: GroupCoordinator | None = None
         self._transactions: TransactionCoordinator | None = None
         self._share_state: ShareCoordinator | None = None
@@ -103,12 +109,15 @@ class Coordinators:
         return self._share_state
 
     def shards_of(self, topic: str) -> ShardSet[Any]:
-        """Return the coordinator shards of one of `COORDINATOR_TOPICS`."""
-        if topic == OFFSETS_TOPIC:
-            return self.groups.shards
-        if topic == SHARE_GROUP_STATE_TOPIC:
-            return self.share_state.shards
-        return self.transactions.shards
+        """Return the coordinator shards of one of `COORDINATOR_TOPICS`. Raises `CoordinatorNotAvailable`."""
+        try:
+            if topic == OFFSETS_TOPIC:
+                return self.groups.shards
+            if topic == SHARE_GROUP_STATE_TOPIC:
+                return self.share_state.shards
+            return self.transactions.shards
+        except (OSError, ImportError) as error:  # an import needs a file descriptor
+            raise CoordinatorNotAvailable(f"the coordinator of {topic} cannot start: {error}") from error
 
     def find_shards(self, topic: str) -> ShardSet[Any] | None:
         """Like `shards_of`, but return None for other topics and once the coordinators are closed."""
@@ -146,11 +155,12 @@ class Coordinators:
             self._groups.forget_topics(deleted)
         if self._share_state is not None and deleted:
             self._share_state.forget_deleted_topics()
-        self.load()
+        self._retries.run("start a coordinator", self.load)
 
     def close(self) -> None:
         """Unload all shards for good."""
         self.is_closed = True
+        self._retries.close()
         for name in COORDINATOR_TOPICS:
             if name in self._topics.by_name:
                 self.shards_of(name).close()

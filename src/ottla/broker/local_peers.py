@@ -29,21 +29,21 @@ class LocalPeers:
         self._call_soon = call_soon
 
     def add_partitions_to_txn(self, request: AddPartitions, reply: PartitionsReply) -> None:
-        self._deliver(self._broker.transactions.add_partitions(request, EPOCH_BUMP_VERSION), reply)
+        self._deliver(lambda: self._broker.transactions.add_partitions(request, EPOCH_BUMP_VERSION), reply)
 
     def write_txn_markers(
         self, marker: TxnMarker, partitions: Collection[TopicPartition], reply: PartitionsReply
     ) -> None:
-        self._deliver(self._broker.participant.write_markers(marker, partitions), reply)
+        self._deliver(lambda: self._broker.participant.write_markers(marker, partitions), reply)
 
     def share_state(self, call: StateCall, reply: StateReply) -> None:
-        self._deliver(self._broker.coordinators.share_state.serve(call), reply)
+        self._deliver(lambda: self._broker.coordinators.share_state.serve(call), reply)
 
     def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
         self._call_soon(lambda: reply(self._end_offset(partition)))
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
-        self._deliver(self._produce(partition, batch), reply)
+        self._deliver(lambda: self._produce(partition, batch), reply)
 
     def _end_offset(self, partition: TopicPartition) -> int | KafkaError:
         try:
@@ -59,9 +59,12 @@ class LocalPeers:
             return error
         return ticket.base_offset
 
-    def _deliver(self, steps: Steps[T], reply: Callable[[T], None]) -> None:
+    def _deliver(self, call: Callable[[], Steps[T]], reply: Callable[[T], None]) -> None:
+        def serve() -> Steps[T]:
+            return (yield from call())  # a first use imports the target; if that fails, the caller must live to retry
+
         def run() -> None:
-            self._broker.time_slices.run(steps, reply, _log_failure)
+            self._broker.time_slices.run(serve(), reply, _log_failure)
 
         self._call_soon(run)
 

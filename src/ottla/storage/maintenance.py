@@ -174,7 +174,7 @@ class LogMaintenance:
     def _start_task(self, name: str, start: Callable[[], None]) -> None:
         try:
             start()
-        except OSError as error:  # an import needs a file descriptor
+        except (OSError, ImportError) as error:  # an import needs a file descriptor
             problem = Problem(name, "task", f"{name} cannot start: {error}")
             self._context.retries.report(problem, _log, partial(self._start_task, name, start))
         else:

@@ -27,16 +27,16 @@ class Retries:
         self._waiting: dict[str, Timer] = {}
 
     def run(self, task: str, attempt: Callable[[], None]) -> None:
-        """Call `attempt` now, and again until it raises no `KafkaError`. It must decide on the state it then finds."""
+        """Call `attempt` now, and again until it succeeds. It must decide on the state it then finds."""
         self.cancel(task)
         try:
             attempt()
-        except KafkaError as error:
+        except (KafkaError, OSError) as error:  # an import needs a file descriptor
             self.schedule(task, error, lambda: self.run(task, attempt))
         else:
             self.resolve(task)
 
-    def schedule(self, task: str, error: KafkaError, again: Callable[[], None]) -> None:
+    def schedule(self, task: str, error: Exception, again: Callable[[], None]) -> None:
         """Report a failed attempt and call `again` later."""
         self.cancel(task)
         self.report(task, str(error.__cause__ or error))
