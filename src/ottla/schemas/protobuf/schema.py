@@ -92,7 +92,8 @@ class ProtobufSchema(ParsedSchema):
             write_message(content, value, from_json)
         if missing := content.FindInitializationErrors():
             raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}")
-        return self._prefixes[name] + content.SerializeToString(deterministic=True)
+        data: bytes = content.SerializeToString(deterministic=True)
+        return self._prefixes[name] + data
 
     @cached_property
     def _names(self) -> dict[tuple[int, ...], str]:
