@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.client import Producer, ProducerSettings
+from ottla.client import Producer, ProducerSettings, sync
 from ottla.errors import InvalidTopicException, MessageTooLarge, TransactionAbortable, UnknownTopicOrPartition
 from tests.support.polling import until, wait_until
 
@@ -65,6 +65,47 @@ def test_a_cancelled_send_prevents_the_commit(committed):
         await producer.abort_transaction()
 
     assert committed(scenario) == []
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        lambda producer: producer.send("ledger", {"not": "serialized"}),
+        lambda producer: producer.send("other", b"credit", timestamp_ms=-1),
+        lambda producer: producer.send_offsets_to_transaction({("ledger", 0): -5}, "tellers"),
+    ],
+    ids=["at-once", "after-a-lookup", "offsets"],
+)
+def test_a_task_that_raises_while_the_commit_waits_prevents_it(committed, mistake):
+    async def scenario(producer):
+        with pytest.raises(TransactionAbortable) as refusal:
+            async with producer.transaction():
+                await producer.send("ledger", b"debit")
+                task = asyncio.create_task(mistake(producer))
+        assert refusal.value.__cause__ is task.exception()
+
+    assert committed(scenario) == []
+
+
+def test_an_error_that_the_application_has_handled_leaves_the_transaction_usable(committed):
+    async def scenario(producer):
+        for _ in range(2):
+            async with producer.transaction():
+                with pytest.raises(TypeError):
+                    await producer.send("ledger", {"not": "serialized"})
+                await producer.send("ledger", b"dead letter")
+
+    assert committed(scenario) == [b"dead letter"] * 2
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_closing_warns_of_a_forgotten_commit(ottla_broker, caplog, commits):
+    with sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="bank")) as producer:
+        producer.begin_transaction()
+        producer.send("ledger", b"debit")
+        if commits:
+            producer.commit_transaction()
+    assert ("without a commit" in caplog.text) is not commits
 
 
 def test_a_commit_includes_a_send_that_is_waiting_for_metadata(committed):

@@ -147,6 +147,18 @@ def test_one_partition_in_trouble_does_not_hold_up_another() -> None:
 # ---- a loop that does nothing but send
 
 
+def test_a_record_does_not_linger_until_it_expires() -> None:
+    cluster = ScriptedCluster()
+
+    async def work() -> None:
+        async with a_producer(linger_ms=3000, delivery_timeout_ms=2000) as producer:
+            await producer.send_and_wait(TOPIC, b"first")
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"first"]
+
+
 def test_full_batches_leave_while_more_is_sent() -> None:
     cluster = ScriptedCluster()
 

@@ -11,6 +11,7 @@ request dominates in Python.
 from __future__ import annotations
 
 import asyncio
+import logging
 import operator
 import random
 from collections import deque
@@ -58,6 +59,8 @@ CLEANUP_TIMEOUT_SECONDS: Final = 10.0
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
+_log = logging.getLogger(__name__)
+
 
 @dataclass(frozen=True, slots=True)
 class ProducerSettings:
@@ -69,7 +72,7 @@ class ProducerSettings:
         compression_type: "none", "gzip", "snappy", "lz4" or "zstd".
         compression_level: The codec's level, or None for its default.
         batch_size: The target batch size in bytes, before compression.
-        linger_ms: How long a batch waits for more records.
+        linger_ms: How long a batch waits for more records; capped at half of `delivery_timeout_ms`.
         buffer_memory: The limit in bytes for undelivered batches.
         max_block_ms: How long `send` waits for metadata or buffer space.
         max_request_size: The limit in bytes for a request, and thus for a record.
@@ -169,7 +172,7 @@ class Producer:
         self._accumulator = Accumulator(
             AccumulatorSettings(
                 batch_size=settings.batch_size,
-                linger_ms=settings.linger_ms,
+                linger_ms=min(settings.linger_ms, settings.delivery_timeout_ms / 2),
                 buffer_memory=settings.buffer_memory,
                 max_request_size=settings.max_request_size,
                 delivery_timeout_ms=settings.delivery_timeout_ms,
@@ -216,7 +219,7 @@ class Producer:
             await self._transactions.initialize()
 
     async def close(self) -> None:
-        """Stop accepting records, flush and disconnect. An open transaction is aborted.
+        """Stop accepting records, flush and disconnect. An open transaction is aborted with a warning.
 
         Raises:
             KafkaError: As for `flush`. The producer is closed regardless.
@@ -227,6 +230,8 @@ class Producer:
             if self._transactions is None:
                 await self.flush()
             else:
+                if self._transactions.is_forgotten:
+                    _log.warning("aborting the open transaction, because the producer was closed without a commit")
                 await self._abort_quietly()
         finally:
             await self.abandon()
@@ -337,7 +342,7 @@ class Producer:
             delivery = self._accumulator.append(queue, timestamp_ms, key, value, headers)
             if delivery is None:
                 delivery = await self._append_blocking(transaction, queue, timestamp_ms, key, value, headers)
-        except (KafkaError, asyncio.CancelledError) as error:
+        except BaseException as error:
             self._on_send_failure(transaction, error)
             raise
         finally:

@@ -107,6 +107,7 @@ class TransactionManager:
         self._committing: asyncio.Task[None] | None = None
         self._is_abandoned = False
         """The call that was ending the transaction was cancelled, so the next `begin` ends it."""
+        self._is_commit_requested = False
         self._active_sends = 0
         self._send_ended = asyncio.Event()
 
@@ -118,6 +119,11 @@ class TransactionManager:
             self._raise_error()
         if self.state not in states:
             raise RuntimeError(f"cannot {action}: {self.state.value}")
+
+    @property
+    def is_forgotten(self) -> bool:
+        """Whether the open transaction could commit, but the application has not tried to end it."""
+        return self.state is State.OPEN and self.error is None and not self._is_abandoned
 
     def start_send(self) -> int:
         """Make the commit wait until `end_send`, and return the transaction's number."""
@@ -132,9 +138,20 @@ class TransactionManager:
             self._send_ended.set()
 
     def fail_send(self, number: int, error: BaseException) -> None:
-        """Prevent the commit of transaction `number`, because one of its records never reached a batch."""
-        if number == self.number and self.state in _WRITABLE:
-            self.fail(error if isinstance(error, KafkaError) else TransactionAbortable("a send was cancelled"))
+        """Prevent the commit of transaction `number`, because one of its records never reached a batch.
+
+        As in Java, the application may handle its own error and go on, but not once it has asked for the commit.
+        """
+        if number != self.number or self.state not in _WRITABLE:
+            return
+        if isinstance(error, KafkaError):
+            self.fail(error)
+        elif isinstance(error, asyncio.CancelledError):
+            self.fail(TransactionAbortable("a send was cancelled"))
+        elif self._is_commit_requested:
+            failure = TransactionAbortable(f"a send raised {type(error).__name__} while the commit waited for it")
+            failure.__cause__ = error
+            self.fail(failure)
 
     def check_writable(self, number: int) -> None:
         """Raise unless a call that started in transaction `number` may still add to it."""
@@ -196,7 +213,7 @@ class TransactionManager:
             await self.initialize()
             self.state = State.OPEN
             self.number += 1
-            self._active_sends, self._is_abandoned = 0, False
+            self._active_sends, self._is_abandoned, self._is_commit_requested = 0, False, False
 
     # ---- partitions and offsets
 
@@ -245,7 +262,7 @@ class TransactionManager:
                     await self._send_offsets(
                         with_metadata(offsets), GroupMetadata(group) if isinstance(group, str) else group
                     )
-        except asyncio.CancelledError as error:  # possibly while waiting for the lock
+        except BaseException as error:  # including cancellation while waiting for the lock
             self.fail_send(number, error)
             raise
 
@@ -317,6 +334,7 @@ class TransactionManager:
 
     async def commit(self, flush: Callable[[], Awaitable[None]]) -> None:
         """Flush and commit, or repeat a commit whose outcome is unknown."""
+        self._is_commit_requested = True
         async with self._ending("commit", State.COMMITTING):
             if self.state is not State.COMMITTING:
                 self.state = State.FLUSHING
