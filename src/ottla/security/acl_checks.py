@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ipaddress import ip_network
 
 from ottla.acls import ANONYMOUS, EVERYONE, OPERATIONS, WILDCARD, Acl, Operation, Pattern, Resource
+from ottla.security.tls.names import KEYWORDS
 
 
 def acl_problems(acl: Acl) -> Iterator[str]:
@@ -79,8 +80,14 @@ def _subject_problem(subject: str) -> str | None:
     unescaped = re.sub(r"\\.", "_", subject)
     if re.search(r"^/| [,=]|[,=] ", unescaped):
         return f"the subject {subject!r} must have the form CN=a,O=b, with no spaces around ',' and '='"
-    if found := re.search(r"(?i)(?:^|,)(e|emailAddress|serialNumber)=", unescaped):
-        return f"in a principal, {found[1]} appears as OID=#HEX; shorten the subject with ssl.principal.mapping.rules"
+    attributes = re.findall(r"(?:^|[,+])([A-Za-z]+)=", unescaped)
+    for name in attributes:
+        if name.upper() == "S" and "CN" in attributes:
+            return f"in a principal, the attribute that Windows prints as {name} is ST"
+        if name.upper() in ("E", "EMAILADDRESS", "SERIALNUMBER") or (
+            "CN" in attributes and name.upper() not in KEYWORDS.values()
+        ):
+            return f"in a principal, {name} appears as OID=#HEX; shorten the subject with ssl.principal.mapping.rules"
     if re.search(r"\*(?!\.\w)", subject):  # CN=*.example.com is a real subject
         return f"the * in {subject!r} is not a wildcard"
     return None

@@ -122,6 +122,8 @@ def test_a_denial_that_cannot_match_is_refused(ottla):
         "'CN=ann,O = shop' read --topic a",
         "/O=shop/CN=ann read --topic a",
         "EMAILADDRESS=ann@shop,CN=ann read --topic a",
+        "CN=ann,S=Ohio,C=US read --topic a",
+        "CN=ann,SURNAME=Lee read --topic a",
         "CN=*,O=shop read --topic a",
         "anonymous read --topic a",
         "Group:ops read --topic a",

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-_KEYWORDS: Final = {
+KEYWORDS: Final = {
     "2.5.4.3": "CN",
     "2.5.4.6": "C",
     "2.5.4.7": "L",
@@ -64,11 +64,11 @@ def _name(certificate: bytes, position: int) -> str:
 def _attribute(attribute: _Element) -> str:
     kind, value = _elements(attribute.content)
     oid = _dotted(kind.content)
-    if oid not in _KEYWORDS or value.tag not in _CHARSETS:
-        return f"{_KEYWORDS.get(oid, oid)}=#{value.encoded.hex()}"
+    if oid not in KEYWORDS or value.tag not in _CHARSETS:
+        return f"{KEYWORDS.get(oid, oid)}=#{value.encoded.hex()}"
     text = value.content.decode(_CHARSETS[value.tag])
     escaped = re.sub(r'[,=+<>#;"\\]|^[ \r]+|[ \r]+\Z', lambda match: "\\" + "\\".join(match[0]), text)
-    return f"{_KEYWORDS[oid]}={escaped}".replace("\0", r"\00")
+    return f"{KEYWORDS[oid]}={escaped}".replace("\0", r"\00")
 
 
 def _elements(data: bytes) -> Iterator[_Element]:
