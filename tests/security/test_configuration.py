@@ -43,6 +43,7 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
         (TLS | {"listener.name.ssl.ssl.engine.factory.class": "com.X"}, "com.X"),
         (SASL | {"ottla.scram.initial.users": 'SCRAM-SHA-256=[name=a,password="${env:A}"]'}, "unresolved placeholder"),
         (SASL | {"delegation.token.secret.key": "${env:A}"}, "unresolved placeholder"),
+        ({"listeners": "JAFKA://127.0.0.1:0", "ottla.jafka.password": "${env:A}"}, "unresolved placeholder"),
         (TLS_LISTENER, "requires a key store"),
         (TLS | {"ssl.keystore.type": "PKCS11"}, "PKCS11"),
         (TLS | {"ssl.enabled.protocols": "TLSv1.1"}, "ssl.enabled.protocols"),

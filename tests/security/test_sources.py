@@ -7,7 +7,7 @@ import pytest
 from ottla.client.profiles import read_profile, write_profile
 from ottla.client.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig, ConfigError
-from ottla.config.properties import decode_properties
+from ottla.config.properties import decode_properties, syntax_warnings
 from ottla.security.sasl.jaas import format_jaas_config
 from ottla.testing.cluster import running_broker
 from tests.security.support import BROKER, CA, PASSWORD, PLAIN_JAAS, SASL, TLS, asynchronous, login
@@ -76,6 +76,23 @@ def test_a_misplaced_private_key_is_not_quoted():
 def test_a_private_key_in_base64_is_not_quoted(key):
     with pytest.raises(ConfigError, match=r"cannot read \(a private key\): "):
         ClientProperties({"security.protocol": "SSL", "ssl.key.location": key}).cluster_settings()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "is_reported"),
+    [
+        (PLAIN_JAAS, 'Module required user_ann="${ANN_PASSWORD}";', True),
+        (PLAIN_JAAS, 'Module required user_ann="{{ ann.password }}";', True),
+        ("ottla.scram.initial.users", "SCRAM-SHA-512=[name=ann,password=$ANN_PASSWORD]", True),
+        ("delegation.token.secret.key", "$(TOKEN_KEY)", True),
+        ("sasl.password", "${env:PASSWORD}", False),
+        ("sasl.password", "pa$SWORD", False),
+        ("ssl.principal.mapping.rules", "RULE:CN=(?<name>.*)/${name}/", False),
+    ],
+)
+def test_a_variable_that_would_become_the_password_is_reported(name, value, is_reported):
+    warnings = list(syntax_warnings({name: value}))
+    assert [warning.partition(": ")[0] for warning in warnings] == [name] * is_reported
 
 
 def test_a_later_address_keeps_the_protocol():

@@ -25,7 +25,7 @@ from ottla.config.effects import REFUSED, ignored_settings, is_known_setting, un
 from ottla.config.environment import environment_properties
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
-from ottla.config.listeners import OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
+from ottla.config.listeners import JAFKA, OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
 from ottla.config.redaction import without_value
 from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
@@ -315,6 +315,8 @@ class BrokerConfig:
         self._check_resolved("ottla.scram.initial.users")
         if any(listener.uses_sasl for listener in self.listeners):
             self._check_resolved("delegation.token.secret.key")
+        if any(listener.security_protocol == JAFKA for listener in self.listeners):
+            self._check_resolved("ottla.jafka.password")
         self._check_cluster()
         self._check_topic_defaults()
         self._check_codec("offsets.topic.compression.codec")

@@ -24,6 +24,8 @@ UNICODE_DIGITS: Final = 4
 MAX_FILE_BYTES: Final = 1024 * 1024
 
 _PEM_LINE: Final = r"[A-Za-z0-9+/]*=*\s*(-----END .*)?|(Proc-Type|DEK-Info):.*"
+_VARIABLE: Final = r"\$\{\w+\}|\$\([A-Z_][A-Z_0-9]*\)|(^|[\"=:])\$[A-Z]+(_[A-Z0-9]+)*($|[\"\],;])|\{\{ *[\w.]+ *\}\}"
+"""What a shell, Kubernetes or a template should have replaced."""
 _NOT_IN_KEYS: Final = "\"'{\u201c\u201d\uff1a\uff1d"
 """Signs of another format (JSON, RTF) or of a word processor: quotes, a brace and full-width separators."""
 
@@ -89,12 +91,14 @@ def _repeated_keys(text: str) -> Iterator[tuple[int, str]]:
 
 
 def syntax_warnings(properties: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each value with shell-style quotes or a trailing comment. Values are never shown."""
+    """Yield a warning for each value with a shell's quotes, variable or trailing comment. Values are never shown."""
     for key, value in properties.items():
         if re.fullmatch(r"([\"']).*\1", value.strip()):
             yield f"{key}: the surrounding quotes are part of the value; remove them unless that is intended"
         elif re.search(r"[ \t]#", value):
             yield f"{key}: the text after '#' is part of the value; a comment needs its own line"
+        if not key.endswith(".mapping.rules") and re.search(_VARIABLE, value):  # those have Java's ${group}
+            yield f"{key}: a variable in the value is not expanded, so its name is the value; use config.providers"
 
 
 def decode_text(data: bytes) -> str:
