@@ -74,7 +74,7 @@ class Encoder:
             if type_.properties and form is not Form.DEFAULT and (logical := logical_type(type_)):
                 value = to_stored(type_, logical, value)
             self._scalar(type_, value, form)
-        elif not isinstance(value, list | tuple if type_.kind == "array" else Mapping):
+        elif not _is_container(value, type_.kind):
             raise _expected(type_, value)
         elif depth >= MAX_VALUE_DEPTH:
             raise InvalidValue(f"the value is nested more than {MAX_VALUE_DEPTH} levels deep")
@@ -209,6 +209,10 @@ class Encoder:
             self.out.append(zigzag & 0x7F | 0x80)
             zigzag >>= 7
         self.out.append(zigzag)
+
+
+def _is_container(value: Any, kind: str) -> bool:
+    return isinstance(value, list | tuple) if kind == "array" else isinstance(value, Mapping)
 
 
 def _candidates(union: Union, value: Any, form: Form) -> list[tuple[int, Any]]:
