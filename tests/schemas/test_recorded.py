@@ -10,7 +10,7 @@ from ottla.schemas.parsing import parse
 from ottla.schemas.wire import guid_of
 
 RECORDED = json.loads((Path(__file__).parents[1] / "golden/schemas/compatibility.json").read_text())
-FORMATS = [SchemaType.AVRO]
+FORMATS = [SchemaType.AVRO, SchemaType.JSON]
 
 
 @pytest.mark.parametrize("kind", FORMATS)

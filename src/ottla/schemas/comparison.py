@@ -18,7 +18,7 @@ class Finding(NamedTuple):
 
     rule: str
     message: str
-    path: tuple[str, ...] = ()
+    path: tuple[str | int, ...] = ()
 
 
 class _TooComplex(Exception):
@@ -43,7 +43,7 @@ class Comparison(ABC, Generic[_T]):
             return [Incompatibility(ROOT, "TOO_COMPLEX", message)]
         return [Incompatibility(path_of(each.path), each.rule, each.message) for each in findings]
 
-    def compare(self, reader: _T, writer: _T, step: str | None = None) -> list[Finding]:
+    def compare(self, reader: _T, writer: _T, step: str | int | None = None) -> list[Finding]:
         """Return the findings for a pair that is reached by `step`. The types must outlive the comparison."""
         self.spend(1)
         pair = id(reader), id(writer)
@@ -52,6 +52,7 @@ class Comparison(ABC, Generic[_T]):
             findings = self._compare_new(pair, reader, writer)
         elif not findings:
             self._assumed.add(pair)
+        self.spend(len(findings) // 4)
         return [each if step is None else each._replace(path=(step, *each.path)) for each in findings]
 
     def spend(self, steps: int) -> None:

@@ -1,0 +1,45 @@
+"""A JSON schema as a graph in the vocabulary of draft 2020-12, whichever draft it was written in."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from fractions import Fraction
+from typing import Any, TypeAlias
+
+from ottla.schemas.json_text import dump
+
+
+class Node(dict[str, Any]):
+    """A schema's assertions, and its `default`.
+
+    A `$ref` is a member of `allOf`, so recursion makes a cycle. `type` is a list. `enum`, which also stands for
+    `const`, maps `canonical` texts to values.
+    """
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "a subschema"  # the validator puts this in messages, and a graph's text can be exponential
+
+
+Schema: TypeAlias = Node | bool
+
+
+def in_place(node: Node) -> Iterator[Schema]:
+    """Yield the subschemas that apply to the same value as `node`."""
+    for keyword in ("allOf", "anyOf", "oneOf"):
+        yield from node.get(keyword, ())
+    for keyword in ("not", "if", "then", "else"):
+        if keyword in node:
+            yield node[keyword]
+    yield from node.get("dependentSchemas", {}).values()
+
+
+def canonical(value: Any) -> str:
+    """Return a text that is the same for equal JSON values. Fractions must be instances of `Number`."""
+    return dump(value, lambda number: repr(int(number) if number.is_integer() else number), sort_keys=True)
+
+
+def is_multiple(number: float, divisor: float) -> bool:
+    """Divide the numbers as they are written, since binary fractions make 0.07 no multiple of 0.01."""
+    return Fraction(repr(number)) % Fraction(repr(divisor)) == 0

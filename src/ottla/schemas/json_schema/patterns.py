@@ -1,0 +1,72 @@
+"""Matches a schema's regular expressions with RE2, which takes linear time where Python's `re` can take years."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, Final
+
+from ottla.schemas.json_text import shown
+
+_MAX_LENGTH: Final = 16_384
+_MAX_MEMORY_BYTES: Final = 1 << 20
+_MAX_UNICODE_CLASSES: Final = 32  # RE2 expands them before its memory limit applies
+_TOKEN: Final = re.compile(r"\\.|\[(?:[^\]\\]++|\\.)*+\]?|[()|]", re.DOTALL)
+_CLOSED_CLASS: Final = re.compile(r"\[(?:[^\]\\]++|\\.)*+\]", re.DOTALL)
+_ESCAPE: Final = re.compile(r"\\u([0-9a-fA-F]{4})|\\u\{([0-9a-fA-F]+)\}|\\.", re.DOTALL)
+
+
+class UnsupportedPattern(Exception):
+    """A pattern needs backtracking or is too large."""
+
+
+def is_balanced(pattern: str) -> bool:
+    """Return whether brackets and parentheses pair up, which every dialect demands."""
+    depth = 0
+    for token in _TOKEN.findall(pattern):
+        depth += (token == "(") - (token == ")")
+        if depth < 0 or (token[0] == "[" and not _CLOSED_CLASS.fullmatch(token)):
+            return False
+    return depth == 0
+
+
+def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
+    """Return whether `pattern` occurs in `text`, after charging its worst case to `spend`."""
+    data = text.encode(errors="replace")
+    for program, wanted in _compiled(pattern):
+        spend(1 + program.programsize * (len(data) + 10) // 500)
+        if (program.search(data) is not None) != wanted:
+            return False
+    return True
+
+
+@lru_cache(maxsize=128)
+def _compiled(pattern: str) -> list[tuple[Any, bool]]:
+    import re2
+
+    if len(pattern) > _MAX_LENGTH or pattern.lower().count(r"\p") > _MAX_UNICODE_CLASSES:
+        raise UnsupportedPattern(f"the pattern {shown(pattern)} is too large")
+    options = re2.Options()
+    options.log_errors = False
+    options.never_capture = True
+    options.max_mem = _MAX_MEMORY_BYTES
+    translated = _ESCAPE.sub(lambda it: rf"\x{{{it[1] or it[2]}}}" if it.lastindex else it[0], pattern)
+    try:
+        return [(re2.compile(part.encode(), options), wanted) for part, wanted in _conditions(translated)]
+    except (re2.error, UnicodeEncodeError):
+        raise UnsupportedPattern(f"the pattern {shown(pattern)} cannot be matched in linear time by RE2") from None
+
+
+def _conditions(pattern: str) -> list[tuple[str, bool]]:
+    """Split `^(?=a)(?!b)c` into patterns that must or must not match. RE2 has no lookahead of its own."""
+    conditions: list[tuple[str, bool]] = []
+    start, depth = 1, 0
+    for token in _TOKEN.finditer(pattern) if pattern.startswith("^(?") else ():
+        depth += (token[0] == "(") - (token[0] == ")")
+        if depth == 0 and token[0] == "|":
+            return [(pattern, True)]
+        if depth == 0 and token[0] == ")" and pattern.startswith(("(?=", "(?!"), start):
+            conditions.append((f"^(?:{pattern[start + 3 : token.start()]})", pattern[start + 2] == "="))
+            start = token.end()
+    return [*conditions, (pattern[:1] + pattern[start:], True)]

@@ -1,0 +1,84 @@
+"""A JSON schema with its references resolved."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable
+from datetime import date, time
+from decimal import Decimal
+from typing import Any, Self
+from uuid import UUID
+
+from ottla.schemas.json_schema.inclusion import Inclusion
+from ottla.schemas.json_schema.linker import link
+from ottla.schemas.json_schema.nodes import Schema
+from ottla.schemas.json_text import Number, dump, is_deeper, refuse_constant, shown
+from ottla.schemas.limits import MAX_VALUE_DEPTH
+from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
+
+_TOO_DEEP = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
+
+
+class JsonSchema(ParsedSchema):
+    def __init__(self, document: Any, root: Schema) -> None:
+        self._document = document
+        self.root = root
+
+    def printed(self, *, normalize: bool = False) -> str:
+        return dump(self._document, lambda number: str(Decimal(number.text)), sort_keys=normalize)
+
+    def incompatibilities(self, writer: Self, *, lenient: bool = False) -> list[Incompatibility]:
+        return Inclusion(lenient).run(self.root, writer.root)
+
+    def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
+        """JSON is readable without its schema, so it is not validated again."""
+        return _read(payload, _finite)
+
+    def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
+        from ottla.schemas.json_schema.validation import validate  # a registry never needs its library
+
+        try:
+            text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain)
+            payload = text.encode()
+        except RecursionError:
+            raise InvalidValue(_TOO_DEEP) from None
+        except (TypeError, ValueError) as error:
+            raise InvalidValue(f"the value cannot be written as JSON: {error}") from None
+        validate(self.root, _read(payload, Number), len(payload))  # as a consumer will see it
+        return payload
+
+
+def parse(source: Source, *, registered: bool = False) -> JsonSchema:
+    """Parse a JSON schema. A `registered` one may have malformed keywords, which are ignored."""
+    return JsonSchema(*link(source, registered=registered))
+
+
+def _read(payload: bytes, fraction: Callable[[str], float]) -> Any:
+    try:
+        text = str(payload, "utf-8-sig")
+        value = json.loads(text, parse_float=fraction, parse_constant=refuse_constant)
+    except RecursionError:
+        raise InvalidValue(_TOO_DEEP) from None
+    except ValueError as error:
+        raise InvalidValue(f"the data is not valid JSON: {error}") from None
+    if text.count("{") + text.count("[") > MAX_VALUE_DEPTH and is_deeper(value, MAX_VALUE_DEPTH):
+        raise InvalidValue(_TOO_DEEP)
+    return value
+
+
+def _finite(text: str) -> float:
+    number = float(text)
+    if math.isinf(number):
+        raise ValueError(f"the number {shown(text)} is out of range")
+    return number
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, Decimal) and value.is_finite() and Decimal(repr(float(value))) == value:
+        return float(value)
+    raise TypeError(f"{shown(value)} has no exact JSON form")
