@@ -33,7 +33,7 @@ def test_pages_cover_all_matches_in_order(ottla_broker, is_newest_first):
             expected = [row for row in records if text in f"ä{row[1]}"]
             complete = await read_all(admin, Search(13, is_newest_first, text, seconds=60))
             assert complete == sorted(expected, reverse=is_newest_first)
-            assert sorted(await read_all(admin, Search(13, is_newest_first, text, seconds=0))) == expected
+            assert await read_all(admin, Search(13, is_newest_first, text, seconds=0)) == complete
 
     with Producer(ottla_broker.address) as producer, Admin(ottla_broker.address) as admin:
         producer.call(fill)

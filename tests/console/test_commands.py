@@ -58,7 +58,7 @@ def test_actions_need_the_token_and_the_same_origin(server):
 
 @pytest.mark.parametrize("value", ["", "-1", "9" * 19, "9" * 5000, "%00%ff", "%C2%B2"], ids=lambda text: text[:20])
 def test_bad_parameters_are_not_server_errors(server, value):
-    names = ("page", "sort", "partition", "cursor", "from=time&at", "from=offset&at")
+    names = ("page", "sort", "partition", "cursor", "where", "undecided", "from=time&at", "from=offset&at")
     paths = [f"{path}?{name}={value}" for path in ("/topics/1", "/topics/1/tail", "/topics") for name in names]
     paths += [f"{path}{value}" for path in ("/topics/", "/topics/1/records/0/", "/brokers/", "/groups/offsets?id=")]
     assert [path for path in paths if request(server, path).status >= 500] == []

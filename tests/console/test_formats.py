@@ -10,6 +10,13 @@ def test_json_view_changes_only_whitespace():
     assert shown.text == '{\n  "a": 1.10,\n  "a": [\n    9007199254740993,\n    {}\n  ],\n  "b": "x\\",{ "\n}'
 
 
+def test_only_escapes_of_visible_characters_are_resolved():
+    data = rb'["M\u00fcller \uD83D\uDE00", "\\u00fc \u0022 \u202e \ud83d"]'
+    expected = ["Müller 😀", r"\\u00fc \u0022 \u202e \ud83d"]
+    assert preview(data).text.split('"')[1::2] == content(data, "auto").text.split('"')[1::2] == expected
+    assert content(data, "text").text == data.decode()
+
+
 @pytest.mark.parametrize(("data", "view"), [(None, "null"), (b"", "text"), (b"\0a", "hex"), (b"caf\xe9", "hex")])
 def test_view_is_detected(data, view):
     assert content(data, "auto").view == preview(data).view == view

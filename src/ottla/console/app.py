@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
@@ -16,15 +16,13 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.clock import Clock, SystemClock
 from ottla.console.guard import Guard
-from ottla.console.pages import brokers, groups, login, overview, records, security, topics, transactions
+from ottla.console.pages import brokers, groups, login, overview, records, schemas, security, topics, transactions
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.sessions import Sessions
 from ottla.console.settings import ConsoleSettings
 from ottla.console.static_files import static_routes
-from ottla.console.visit import Visit, cookie_name, url
+from ottla.console.visit import Page, Visit, cookie_name, url
 from ottla.errors import SaslAuthenticationFailed
-
-Page = Callable[[Visit], Awaitable[Response]]
 
 TIMEOUT_SECONDS: Final = 30
 MAX_FORM_BYTES: Final = 16 * 1024 * 1024
@@ -39,6 +37,10 @@ VIEWS: Final[Mapping[str, Page]] = {
     "/topics/{topic}/partitions": topics.partitions,
     "/topics/{topic}/consumers": topics.consumers,
     "/topics/{topic}/settings": topics.settings,
+    "/schemas": schemas.index,
+    "/schemas/subject": schemas.subject,
+    "/schemas/differences": schemas.differences,
+    "/schemas/id": schemas.by_id,
     "/groups": groups.index,
     "/groups/offsets": groups.offsets,
     "/groups/members": groups.members,
@@ -105,9 +107,7 @@ class Console:
                 if visit.is_post:
                     await _accept_form(visit)
                 if page is not login.log_out:
-                    await self._sessions.verify(
-                        session, is_refresh="x-refresh" in request.headers and not visit.is_post
-                    )
+                    await self._sessions.verify(session, is_refresh=visit.is_refresh)
                 return await page(visit)
         except ClientDisconnect:
             return Response(status_code=400)

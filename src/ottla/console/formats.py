@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import json
 import re
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.times import format_time
@@ -17,6 +18,7 @@ MAX_INDENT: Final = 20
 VIEWS: Final = ("auto", "json", "text", "hex")
 
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_JSON_ESCAPE: Final = re.compile(r"\\\\|\\u(?i:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|[0-9a-f]{4})")
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:"\s]+')
 
 
@@ -63,15 +65,44 @@ class Content(NamedTuple):
     text: str = ""
     size: int = 0
     shown: int = 0
+    problem: str = ""
+
+
+@dataclass(slots=True)
+class Part:
+    """A key or value as it is displayed and searched.
+
+    Attributes:
+        data: The stored bytes, or the JSON that they were decoded to.
+        encoded: The stored bytes, if they were decoded.
+        schema_id: The id or GUID of the schema that they name.
+        problem: Why they could not be decoded.
+    """
+
+    data: bytes | None
+    encoded: bytes | None = None
+    schema_id: int | str | None = None
+    problem: str = ""
+
+    @property
+    def stored(self) -> bytes | None:
+        return self.data if self.encoded is None else self.encoded
+
+
+def preview_part(part: Part) -> Content:
+    """Return the `preview` of what is displayed, with any reason why it is raw."""
+    return preview(part.data)._replace(problem=part.problem[:PREVIEW_BYTES])
 
 
 def preview(data: bytes | None) -> Content:
     """Return the start of a key or value for a table row."""
     if data is None:
         return Content("null")
-    text = _as_text(data, PREVIEW_BYTES)
+    text = as_text(data, PREVIEW_BYTES)
     head = data[:PREVIEW_BYTES]
-    return Content("hex" if text is None else "text", head.hex(" ") if text is None else text, len(data), len(head))
+    if text is None:
+        return Content("hex", head.hex(" "), len(data), len(head))
+    return Content("text", _unescaped(text) if text.startswith(("{", "[", '"')) else text, len(data), len(head))
 
 
 def content(data: bytes | None, view: str) -> Content:
@@ -79,20 +110,31 @@ def content(data: bytes | None, view: str) -> Content:
     if data is None:
         return Content("null")
     head = data[:TEXT_BYTES]
-    text = _CONTROL.sub("\ufffd", head.decode(errors="replace")) if view == "text" else _as_text(data, TEXT_BYTES)
+    text = _CONTROL.sub("\ufffd", head.decode(errors="replace")) if view == "text" else as_text(data, TEXT_BYTES)
     if view == "hex" or text is None:
         return Content("hex", _hex_dump(data[:HEX_BYTES]), len(data), min(len(data), HEX_BYTES))
     if view != "text" and _is_json(text):
-        return Content("json", _indent_json(text), len(data), len(head))
+        return Content("json", _unescaped(_indent_json(text)), len(data), len(head))
     return Content("text", text, len(data), len(head))
 
 
-def _as_text(data: bytes, limit: int) -> str | None:
+def as_text(data: bytes, limit: int) -> str | None:
+    """Return the first `limit` bytes as text, or None if they are binary."""
     try:  # the limit may cut a character in two
         text = codecs.getincrementaldecoder("utf-8")().decode(data[:limit], final=len(data) <= limit)
     except UnicodeDecodeError:
         return None
     return None if _CONTROL.search(text) else text
+
+
+def _unescaped(text: str) -> str:
+    """Replace JSON's escapes of visible characters beyond ASCII, which many serializers write."""
+
+    def replace(found: re.Match[str]) -> str:
+        character: str = json.loads(f'"{found[0]}"')
+        return character if character.isprintable() and not character.isascii() else found[0]
+
+    return _JSON_ESCAPE.sub(replace, text)
 
 
 def _is_json(text: str) -> bool:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.admin.rules import UnsafeChange
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.protocol.primitives import EncodeError
 from ottla.times import InvalidTime
 
@@ -20,7 +21,16 @@ class Rejected(Exception):
         self.status = status
 
 
-EXPECTED: Final = (errors.KafkaError, Rejected, ResetRefused, UnsafeChange, InvalidTime, EncodeError, TimeoutError)
+EXPECTED: Final = (
+    errors.KafkaError,
+    RegistryError,
+    Rejected,
+    ResetRefused,
+    UnsafeChange,
+    InvalidTime,
+    EncodeError,
+    TimeoutError,
+)
 _MISSING: Final = (errors.UnknownTopicOrPartition, errors.GroupIdNotFound, errors.TransactionalIdNotFound)
 _TITLES: Final = {403: "Not allowed", 404: "Not found"}
 
@@ -38,6 +48,8 @@ def explain(error: Exception) -> Problem:
     """Describe one of the `EXPECTED` errors."""
     if isinstance(error, TimeoutError):
         return Problem(503, "The cluster is not responding", "The request timed out; a change may still take effect.")
+    if isinstance(error, RegistryError):
+        return _explain_registry(error)
     if not isinstance(error, errors.KafkaError):
         status = error.status if isinstance(error, Rejected) else 400
         return Problem(status, _TITLES.get(status, "Invalid request"), str(error))
@@ -52,6 +64,16 @@ def explain(error: Exception) -> Problem:
     if isinstance(error, _MISSING):
         return Problem(404, _TITLES[404], detail, "It may have been deleted.")
     return Problem(503 if error.retriable else 400, "The cluster rejected the request", detail)
+
+
+def _explain_registry(error: RegistryError) -> Problem:
+    if isinstance(error, RegistryUnavailable):
+        return Problem(503, "Cannot reach the schema registry", str(error), "Check that it is running at this address.")
+    if error.status in (401, 403):
+        return Problem(403, "No access", str(error), "Ask an administrator for access to the schema registry.")
+    if error.is_not_found:
+        return Problem(404, _TITLES[404], str(error), "It may have been deleted.")
+    return Problem(400, "The schema registry rejected the request", str(error))
 
 
 def raise_first(results: Iterable[object]) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ottla.client.cluster import ClusterSettings
 from ottla.client.connection import ConnectionSettings
+from ottla.client.registry.settings import RegistrySettings
 from ottla.web.logins import LoginListener
 
 CLIENT_DEFAULTS: Final = ClusterSettings(
@@ -16,6 +17,7 @@ CLIENT_DEFAULTS: Final = ClusterSettings(
     api_timeout_ms=5_000,
     allow_auto_create_topics=False,
 )
+REGISTRY_DEFAULTS: Final = RegistrySettings(request_timeout_ms=5_000, max_retries=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,11 +28,13 @@ class RegistryTarget:
         url: Its http or https URL.
         ssl: The TLS context for https. By default, the system's CAs are trusted.
         passes_login: Send each visitor's Kafka credentials, so that the registry applies that person's ACLs.
+        settings: Shared credentials and timeouts. `ssl` and a login that is passed take precedence.
     """
 
     url: str
     ssl: SSLContext | None = None
     passes_login: bool = False
+    settings: RegistrySettings = REGISTRY_DEFAULTS
 
 
 @dataclass(frozen=True, slots=True)

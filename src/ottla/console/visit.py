@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from ottla._version import __version__
+from ottla.client.registry.client import RegistryClient
 from ottla.console import formats
 from ottla.console.problems import Rejected
+from ottla.console.queries.registry import registry_client
 from ottla.console.sessions import Session, Sessions
 from ottla.console.settings import ConsoleSettings
 
@@ -21,6 +24,8 @@ MAX_FIELDS: Final = 50
 MAX_NOTICE: Final = 250
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
+
+T = TypeVar("T")
 
 
 def url(path: str, /, **query: object) -> str:
@@ -69,6 +74,7 @@ class Visit:
         self.now_ms = now_ms
         self.path: str = request.scope["path"]
         self.is_post = request.method == "POST"
+        self.is_refresh = "x-refresh" in request.headers and not self.is_post
         self.can_write = not settings.is_read_only
         self.needs_login = bool(settings.mechanisms) and session is sessions.anonymous
         self.form: Mapping[str, str] = {}
@@ -86,6 +92,29 @@ class Visit:
             raise Rejected(f"The form is malformed: {error}") from None
         self.form = {name: value.replace("\r\n", "\n") for name, value in pairs}  # browsers send newlines as CRLF
 
+    async def while_connected(self, work: Awaitable[T]) -> T:
+        """Await `work`, or cancel it and raise `ClientDisconnect` when the visitor leaves. Consumes the body."""
+
+        async def watch() -> None:
+            while (await self.request.receive())["type"] != "http.disconnect":
+                pass
+
+        working, watching = asyncio.ensure_future(work), asyncio.create_task(watch())
+        try:
+            await asyncio.wait([working, watching], return_when=asyncio.FIRST_COMPLETED)
+            if not working.done():
+                raise ClientDisconnect
+            return working.result()
+        finally:
+            working.cancel()
+            watching.cancel()
+
+    def registry(self) -> RegistryClient | None:
+        """Return a client of the schema registry, if there is one. Raises `MissingExtra`."""
+        if self.settings.registry is None:
+            return None
+        return registry_client(self.settings.registry, self.admin.cluster.settings if self.session.user else None)
+
     def text(self, name: str, default: str = "") -> str:
         """Return a parameter from the path, the form or the query."""
         sources = (self.request.path_params, self.form, self.request.query_params)
@@ -102,7 +131,7 @@ class Visit:
     def render(self, template: str, status: int = 200, **values: object) -> Response:
         """Render a template, with the notice of the preceding action if there is one."""
         name = cookie_name(self.request, "notice")
-        notice = "" if "x-refresh" in self.request.headers else unquote(self.request.cookies.get(name, ""))
+        notice = "" if self.is_refresh else unquote(self.request.cookies.get(name, ""))
         response = HTMLResponse(_TEMPLATES.get_template(template).render(values, visit=self, notice=notice), status)
         if notice:
             response.delete_cookie(name)
@@ -118,3 +147,6 @@ class Visit:
     def set_cookie(self, response: Response, purpose: str, value: str) -> None:
         is_https = self.request.headers.get("origin", "").startswith("https:")  # also true behind a TLS proxy
         response.set_cookie(cookie_name(self.request, purpose), value, httponly=True, samesite="lax", secure=is_https)
+
+
+Page = Callable[[Visit], Awaitable[Response]]

@@ -1,5 +1,7 @@
 """Use pages by their visible labels."""
 
+HTML = "\"'></title></textarea><img id=injected src=x>{{7*7}}"
+
 
 def follow(page, name):
     with page.expect_navigation():

@@ -6,7 +6,8 @@ import shutil
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from ottla.client.sync import Admin
+from ottla.client import ProducerSettings
+from ottla.client.sync import Admin, Producer
 from tests.support.web import serve_with_http, standalone_console
 
 TIMEOUT_MS = 30_000
@@ -52,3 +53,10 @@ def console(request, tmp_path_factory):
 def admin(console):
     with Admin(console.address) as admin:
         yield admin
+
+
+@pytest.fixture
+def producer(console, admin, topic):
+    admin.create_topic(topic, partitions=1, configs={"max.message.bytes": "11000000"})
+    with Producer(console.address, settings=ProducerSettings(max_request_size=11_000_000)) as producer:
+        yield producer

@@ -9,16 +9,7 @@ from playwright.sync_api import expect
 from ottla.client import ProducerSettings, TopicPartition
 from ottla.client.sync import Consumer, Producer
 from ottla.errors import KafkaError
-from tests.interop.console.actions import column, follow, row, submit
-
-HTML = "\"'></title></textarea><img id=injected src=x>{{7*7}}"
-
-
-@pytest.fixture
-def producer(console, admin, topic):
-    admin.create_topic(topic, partitions=1, configs={"max.message.bytes": "11000000"})
-    with Producer(console.address, settings=ProducerSettings(max_request_size=11_000_000)) as producer:
-        yield producer
+from tests.interop.console.actions import HTML, column, follow, row, submit
 
 
 def test_create_configure_grow_and_delete_a_topic(page, console, admin, topic):
@@ -154,6 +145,7 @@ def test_abort_a_transaction(page, console, producer, topic):
     producer.send(topic, b"kept")
     page.goto(f"{console.url}/topics/{topic}")
     expect(column(page, 5)).to_have_text(["kept", "aborted"])
+    expect(page.locator("[data-outcome]")).to_have_text(["aborted"])
     page.get_by_label("Committed only").click()
     expect(column(page, 5)).to_have_text(["kept"])
 

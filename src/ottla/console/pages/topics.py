@@ -19,10 +19,12 @@ from ottla.client.admin.rules import check_new_topic, check_not_internal, check_
 from ottla.client.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
+from ottla.config.topic_settings import MIRROR
 from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Field, Form, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
+from ottla.console.queries.mirrors import mirror_source, source_in
 from ottla.console.queries.partitions import all_topics, describe_partitions, total
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
@@ -42,6 +44,7 @@ class TopicRow:
     size: int | None = None
     cleanup: str = UNKNOWN
     retention: str = UNKNOWN
+    mirror_source: str | None = None
 
 
 async def index(visit: Visit) -> Response:
@@ -51,7 +54,7 @@ async def index(visit: Visit) -> Response:
     needs_all = visit.text("sort").removeprefix("-") in ("records", "size")
     await _add_sizes(visit.admin, rows if needs_all else current_page().rows)
     table = current_page()
-    await _add_retention(visit.admin, table.rows)
+    await _add_settings(visit.admin, table.rows)
     return visit.render("topics.html", table=table)
 
 
@@ -63,34 +66,53 @@ async def _add_sizes(admin: Admin, rows: Sequence[TopicRow]) -> None:
         by_name[name].size = total(part.size for part in parts)
 
 
-async def _add_retention(admin: Admin, rows: Sequence[TopicRow]) -> None:
+async def _add_settings(admin: Admin, rows: Sequence[TopicRow]) -> None:
     by_resource = {ConfigResource.topic(row.name): row for row in rows}
-    results = await admin.describe_configs(list(by_resource), ["cleanup.policy", "retention.ms"])
+    results = await admin.describe_configs(list(by_resource), ["cleanup.policy", "retention.ms", MIRROR])
     for resource, entries in results.items():
         if not isinstance(entries, KafkaError):
             row, values = by_resource[resource], {name: entry.value or "" for name, entry in entries.items()}
             row.cleanup = values.get("cleanup.policy", UNKNOWN)
-            if retention := values.get("retention.ms"):
+            row.mirror_source = source_in(entries)
+            if row.mirror_source:
+                row.retention = "as its source"
+            elif retention := values.get("retention.ms"):
                 expires = "delete" in row.cleanup and retention.isdecimal()
                 row.retention = duration(int(retention)) if expires else "no time limit"
+
+
+async def render_topic(visit: Visit, topic: TopicInfo, template: str, status: int = 200, **values: object) -> Response:
+    """Render one of a topic's tabs. A page that refreshes itself keeps its heading."""
+    source = None if visit.is_refresh else await mirror_source(visit.admin, topic.name)
+    return visit.render(template, status, topic=topic, mirror_source=source, **values)
+
+
+async def check_not_mirror(visit: Visit, topic: TopicInfo) -> None:
+    """Raise `Rejected` instead of offering a write that the broker would refuse."""
+    if source := await mirror_source(visit.admin, topic.name):
+        raise Rejected(
+            f"{topic.name} is a read-only mirror of {source}. `ottla mirror promote` makes it writable.", 403
+        )
 
 
 async def partitions(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     rows = await describe_partitions(visit.admin, [topic])
-    return visit.render("partitions.html", topic=topic, table=paginate(visit, rows, "records", "size"))
+    return await render_topic(visit, topic, "partitions.html", table=paginate(visit, rows, "records", "size"))
 
 
 async def consumers(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     groups = await list_groups(visit.admin, topic.name)
-    return visit.render("consumers.html", topic=topic, table=paginate(visit, groups, "name", "type", "state", "lag"))
+    return await render_topic(
+        visit, topic, "consumers.html", table=paginate(visit, groups, "name", "type", "state", "lag")
+    )
 
 
 async def settings(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
     entries = search(visit, (await _settings_of(visit)).values(), lambda entry: entry.name)
-    return visit.render("settings.html", topic=topic, entries=entries)
+    return await render_topic(visit, topic, "settings.html", entries=entries)
 
 
 async def _settings_of(visit: Visit) -> dict[str, ConfigEntry]:
@@ -145,6 +167,7 @@ async def create(visit: Visit) -> Response:
 async def grow(visit: Visit) -> Response:
     check_not_internal(visit.text("topic"), "growing")
     topic = await visit.admin.describe_topic(visit.text("topic"))
+    await check_not_mirror(visit, topic)
     back = url(f"/topics/{topic.name}/partitions")
 
     async def submit() -> Response:

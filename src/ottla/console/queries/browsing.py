@@ -1,33 +1,47 @@
 """Page through a topic in either direction, merging its partitions by timestamp.
 
 Each partition is read in windows that grow until they contain enough matches. Only previews are kept, so memory does
-not depend on the size of the topic. A page returns the ranges that it has not covered, which make the next page.
+not depend on the size of the topic. A page returns the ranges that it has not covered, which make the next page. A long
+search is a series of such pages, so it has no state here and ends when the browser stops requesting them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
-from ottla.console.formats import Content, preview
-from ottla.console.queries.fetching import Ranges, read_ranges
+from ottla.console.formats import Content, preview_part
+from ottla.console.queries.comparing import Comparison
+from ottla.console.queries.decoding import Decoder
+from ottla.console.queries.fetching import PARTITION_BYTES, RESPONSE_BYTES, Ranges, Run, read_ranges
 from ottla.console.queries.matching import TextFilter
+from ottla.console.queries.outcomes import Write
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Record
+from ottla.records.record import Headers, Record
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3
 MAX_BUFFERED_ROWS: Final = 10_000
+ROUND_PARTITIONS: Final = RESPONSE_BYTES // PARTITION_BYTES
+ROUND_RECORDS: Final = 16_000
+"""With `RESPONSE_BYTES`, the size of the windows that are read together. The deadline is checked between rounds."""
+OVERRUN_SECONDS: Final = 10.0
+"""How long after the deadline a round is abandoned, if its records are much larger than those before."""
+SLICE_SECONDS: Final = 0.002
+"""How long a search may keep other requests waiting."""
 
 
 @dataclass(frozen=True)
 class Search:
-    """What to find. `field` is "key", "value", "headers" or "" for all."""
+    """What to find. `field` is where `text` is looked for: "key", "value", "headers" or "" for all."""
 
     limit: int
     is_newest_first: bool = True
@@ -35,36 +49,55 @@ class Search:
     field: str = ""
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
     seconds: float = 3.0
+    comparison: Comparison | None = None
 
     @cached_property
     def _filter(self) -> TextFilter:
         return TextFilter(self.text)
 
-    def matches(self, record: Record) -> bool:
-        if not self.text:
+    def matches(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
+        if self.text and not self._has_text(key, value, headers):
+            return False
+        return self.comparison is None or self.comparison.matches(key, value, headers)
+
+    def _has_text(self, key: bytes | None, value: bytes | None, headers: Headers) -> bool:
+        field, matches = self.field, self._filter.matches
+        if (value and field in ("", "value") and matches(value)) or (key and field in ("", "key") and matches(key)):
             return True
-        parts = [getattr(record, name) for name in ("key", "value") if self.field in ("", name)]
-        if self.field in ("", "headers"):
-            parts += [name.encode(errors="replace") + b"=" + (value or b"") for name, value in record.headers]
-        return any(self._filter.matches(part) for part in parts if part)
+        if not headers or field not in ("", "headers"):
+            return False
+        return any(matches(name.encode(errors="replace") + b"=" + (data or b"")) for name, data in headers)
 
 
 class RecordRow(NamedTuple):
-    """A record in a table."""
+    """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction."""
 
     timestamp_ms: int
     offset: int
     partition: int
     key: Content
     value: Content
+    size: int
+    write: Write | None
 
 
 class Found(NamedTuple):
-    """A page of records. `is_partial` means that time ran out before all partitions were searched far enough."""
+    """A page of records. `is_partial` means that time ran out before the page was full or the search complete."""
 
     rows: list[RecordRow]
     rest: Ranges
     is_partial: bool
+
+
+class _Pacer:
+    """Lets other requests run during a long computation."""
+
+    def __init__(self) -> None:
+        self.due = time.monotonic() + SLICE_SECONDS
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0)
+        self.due = time.monotonic() + SLICE_SECONDS
 
 
 class _Scan:
@@ -78,6 +111,8 @@ class _Scan:
         self._capacity = capacity
         self._width = FIRST_WINDOW
         self._matches: deque[RecordRow] = deque(maxlen=capacity)
+        self._records = self._bytes = 0
+        self._frontier: tuple[float, ...] = (math.inf if search.is_newest_first else -math.inf,)
 
     @property
     def window(self) -> range:
@@ -91,55 +126,81 @@ class _Scan:
             return range(self.unread.start, self.rows[0].offset + 1)
         return range(self.rows[0].offset, self.unread.stop)
 
-    def add(self, records: Sequence[Record]) -> None:
-        """Take the next records of the window."""
-        found = list(filter(self._search.matches, records))
-        space = self._capacity - len(self._matches)
-        self._matches.extend(
-            RecordRow(one.timestamp, one.offset, self.partition.partition, preview(one.key), preview(one.value))
-            for one in (found[-self._capacity :] if self._search.is_newest_first else found[:space])
-        )
+    def head(self) -> tuple[float, ...]:
+        """Return the sort key of the next match or, if that is still to be found, of the last record examined."""
+        return self.rows[0][:3] if self.rows else self._frontier
 
-    def finish_window(self) -> None:
-        """Publish the window's matches. Any that did not fit stay unread."""
+    async def add(self, run: Run, decoder: Decoder, pacer: _Pacer) -> None:
+        """Take the next records of the window."""
+        is_newest_first, number = self._search.is_newest_first, self.partition.partition
+        space = self._capacity - (0 if is_newest_first else len(self._matches))
+        found: list[RecordRow] = []
+        for record in reversed(run.records) if is_newest_first else run.records:
+            if len(found) == space:
+                break
+            key, value = await decoder.decode(record)
+            if self._search.matches(key.data, value.data, record.headers):
+                size = len(record.key or b"") + len(record.value or b"")
+                previews = preview_part(key), preview_part(value)
+                found.append(RecordRow(record.timestamp, record.offset, number, *previews, size, write_of(run, record)))
+            if time.monotonic() > pacer.due:
+                await pacer.pause()
+        self._matches.extend(reversed(found) if is_newest_first else found)
+        if not is_newest_first or not self._records:
+            edge = run.records[0 if is_newest_first else -1]
+            self._frontier = (int(edge.timestamp), int(edge.offset), number)
+        self._records += len(run.records)
+        self._bytes += sum(len(record.key or b"") + len(record.value or b"") for record in run.records)
+
+    def finish_window(self, share: float) -> None:
+        """Publish the window's matches; any that did not fit stay unread. The next gets `share` of a round."""
         covered = self.window
         if len(self._matches) == self._capacity:
             covered = range(self._matches[0].offset, self._matches[-1].offset + 1)
+            last = self._matches[0 if self._search.is_newest_first else -1]
+            self._frontier = last[:3]
         else:
-            self._width *= WINDOW_GROWTH
+            load = max(self._records / ROUND_RECORDS, self._bytes / RESPONSE_BYTES) / share
+            growth = 1 / load if load else WINDOW_GROWTH
+            self._width = math.ceil(self._width * (min(growth, WINDOW_GROWTH) if self._matches else growth))
         if self._search.is_newest_first:
             self.rows, self.unread = deque(reversed(self._matches)), range(self.unread.start, covered.start)
         else:
             self.rows, self.unread = deque(self._matches), range(covered.stop, self.unread.stop)
         self._matches.clear()
+        self._records = self._bytes = 0
 
 
-async def browse(cluster: Cluster, ranges: Ranges, search: Search) -> Found:
+async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder | None = None) -> Found:
     """Return the first page of matches within `ranges`. Raises `KafkaError`."""
     capacity = min(search.limit, MAX_BUFFERED_ROWS // (len(ranges) + 1) + 1)
-    scans = [_Scan(partition, offsets, search, capacity) for partition, offsets in ranges.items()]
-    deadline = asyncio.get_running_loop().time() + search.seconds
-    await _read_windows(cluster, scans, search)  # without a deadline, so that every page makes progress
+    scans = [_Scan(partition, offsets, search, capacity) for partition, offsets in ranges.items() if offsets]
+    decoder, pacer, loop = decoder or Decoder(), _Pacer(), asyncio.get_running_loop()
+
+    async def read_round(chosen: Sequence[_Scan]) -> None:
+        by_partition = {scan.partition: scan for scan in chosen}
+        async for run in read_ranges(cluster, {scan.partition: scan.window for scan in chosen}, search.isolation):
+            await by_partition[run.partition].add(run, decoder, pacer)
+        for scan in chosen:
+            scan.finish_window(1 / min(len(scans), ROUND_PARTITIONS))
+
+    await read_round(scans)  # without a deadline, so that every page makes progress
+    deadline = loop.time() + search.seconds
     rows: list[RecordRow] = []
-    is_partial = False
-    while len(rows) < search.limit:
-        if not is_partial and (drained := [scan for scan in scans if scan.unread and not scan.rows]):
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await _read_windows(cluster, drained, search)
-            except TimeoutError:
-                is_partial = True
-        elif ready := [scan.rows for scan in scans if scan.rows]:
-            rows.append((max(ready) if search.is_newest_first else min(ready)).popleft())
-        else:
-            break
-    return Found(rows, {scan.partition: scan.rest for scan in scans if scan.rest}, is_partial)
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(deadline + OVERRUN_SECONDS):
+            while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
+                scans.sort(key=_Scan.head, reverse=search.is_newest_first)
+                if scans[0].rows:
+                    rows.append(scans[0].rows.popleft())
+                elif loop.time() < deadline:
+                    await read_round([scan for scan in scans if not scan.rows][:ROUND_PARTITIONS])
+                else:
+                    break
+    rest = {scan.partition: scan.rest for scan in sorted(scans, key=lambda scan: scan.partition) if scan.rest}
+    return Found(rows, rest, bool(rest) and len(rows) < search.limit)
 
 
-async def _read_windows(cluster: Cluster, scans: Sequence[_Scan], search: Search) -> None:
-    by_partition = {scan.partition: scan for scan in scans}
-    windows = {scan.partition: scan.window for scan in scans}
-    async for partition, records in read_ranges(cluster, windows, search.isolation):
-        by_partition[partition].add(records)
-    for scan in scans:
-        scan.finish_window()
+def write_of(run: Run, record: Record) -> Write | None:
+    """Identify a record of `run` that is part of a transaction."""
+    return None if run.producer_id is None else Write(run.partition.partition, record.offset, run.producer_id)

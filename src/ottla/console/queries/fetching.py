@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.connection import Connection
@@ -18,7 +18,8 @@ from ottla.errors import KafkaError, RequestTimedOut, error_for_code
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
-from ottla.records.reading import Aborted, RecordReader, split_readable
+from ottla.records.batch import RecordBatch
+from ottla.records.reading import Aborted, Batches, Problem, RecordReader, split_readable
 from ottla.records.record import Record
 
 PARTITION_BYTES: Final = 256 * 1024
@@ -30,58 +31,83 @@ MAX_EMPTY_FETCHES: Final = 10
 Ranges = Mapping[TopicPartition, range]
 
 
+class Run(NamedTuple):
+    """Records of one batch, in offset order. `producer_id` is set if they are part of a transaction."""
+
+    partition: TopicPartition
+    records: list[Record]
+    producer_id: int | None
+
+
 async def read_ranges(
     cluster: Cluster,
     ranges: Ranges,
     isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
     *,
     first_only: bool = False,
-) -> AsyncIterator[tuple[TopicPartition, list[Record]]]:
-    """Yield non-empty runs of each partition's records in offset order, or only its first. Raises `KafkaError`."""
+) -> AsyncIterator[Run]:
+    """Yield each partition's non-empty runs in offset order, or only its first. Raises `KafkaError`."""
     pending = {partition: offsets for partition, offsets in ranges.items() if offsets}
     empty_fetches = 0
     while pending:
         before = dict(pending)
-        results = await call_leaders(cluster, before, partial(_fetch, before, isolation))
-        for partition, row in results.items():
-            if isinstance(row, KafkaError):
-                raise about_partition(partition, row)
+        rows = await fetch(cluster, {partition: offsets.start for partition, offsets in before.items()}, isolation)
+        for partition, row in rows.items():
             wanted = pending.pop(partition)
-            reader = _reader(row, wanted, isolation)
-            for records in _runs(partition, reader, wanted):
-                yield partition, records
+            batches, problem = batches_in(row)
+            aborted = aborted_in(row) if isolation is IsolationLevel.READ_COMMITTED else None
+            reader = RecordReader(batches, wanted.start, end=problem, aborted=aborted)
+            for run in _runs(partition, reader, batches, wanted):
+                yield run
                 if first_only:
                     break
             else:
                 if rest := range(reader.next_fetch_offset, min(wanted.stop, row.high_watermark)):
                     pending[partition] = rest
-            await asyncio.sleep(0)
+            if batches:
+                await asyncio.sleep(0)
         empty_fetches = empty_fetches + 1 if pending == before else 0
         if empty_fetches == MAX_EMPTY_FETCHES:
             raise RequestTimedOut(f"the broker returned no data for {min(pending)}")
 
 
-def _reader(row: PartitionData, wanted: range, isolation: IsolationLevel) -> RecordReader:
+def batches_in(row: PartitionData) -> tuple[Batches, Problem | None]:
+    """Return a response's complete batches, and the problem that follows them."""
     assert row.records is None or isinstance(row.records, memoryview)
-    batches, problem = split_readable(row.records or b"", with_legacy=True)
-    aborted = None
-    if isolation is IsolationLevel.READ_COMMITTED:
-        aborted = Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
-    return RecordReader(batches, wanted.start, end=problem, aborted=aborted)
+    return split_readable(row.records or b"", with_legacy=True)
 
 
-def _runs(partition: TopicPartition, reader: RecordReader, wanted: range) -> Iterator[list[Record]]:
+def aborted_in(row: PartitionData) -> Aborted:
+    """Return the aborted transactions of a read_committed response."""
+    return Aborted([(entry.producer_id, entry.first_offset) for entry in row.aborted_transactions or ()])
+
+
+def _runs(partition: TopicPartition, reader: RecordReader, batches: Batches, wanted: range) -> Iterator[Run]:
     while reader.next_fetch_offset < wanted.stop and (records := reader.next_records()):
         if inside := [record for record in records if record.offset < wanted.stop]:
-            yield inside
+            batch = batches[reader.batches_passed - 1]
+            producer_id = batch.producer_id if isinstance(batch, RecordBatch) and batch.is_transactional else None
+            yield Run(partition, inside, producer_id)
     if reader.problem is not None:
         raise describe_problem(partition, reader.problem)
 
 
+async def fetch(
+    cluster: Cluster, offsets: Mapping[TopicPartition, int], isolation: IsolationLevel
+) -> dict[TopicPartition, PartitionData]:
+    """Fetch once from each partition. Raises `KafkaError`."""
+    rows = {}
+    for partition, row in (await call_leaders(cluster, offsets, partial(_fetch, offsets, isolation))).items():
+        if isinstance(row, KafkaError):
+            raise about_partition(partition, row)
+        rows[partition] = row
+    return rows
+
+
 async def _fetch(
-    ranges: Ranges, isolation: IsolationLevel, connection: Connection, partitions: list[TopicPartition]
+    offsets: Mapping[TopicPartition, int], isolation: IsolationLevel, connection: Connection, keys: list[TopicPartition]
 ) -> dict[TopicPartition, PartitionData | KafkaError]:
-    positions = [(key, FetchPosition(ZERO_TOPIC_ID, ranges[key].start, -1, PARTITION_BYTES)) for key in partitions]
+    positions = [(key, FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, PARTITION_BYTES)) for key in keys]
     request = FetchRequest(
         max_wait_ms=MAX_WAIT_MS,
         min_bytes=1,

@@ -44,7 +44,7 @@ async def time_lags(admin: Admin, rows: Sequence[PartitionLag], now_ms: int) -> 
     }
 
     async def read_first(ranges: Ranges, isolation: IsolationLevel) -> None:
-        async for partition, records in read_ranges(admin.cluster, ranges, isolation, first_only=True):
+        async for partition, records, _ in read_ranges(admin.cluster, ranges, isolation, first_only=True):
             del unread[partition]
             if records[0].timestamp >= 0:
                 ages[partition] = max(0, now_ms - records[0].timestamp)

@@ -40,7 +40,7 @@ class TextFilter:
 
 
 def _folded(text: str) -> str:
-    return normalize("NFC", text.casefold())
+    return text.lower() if text.isascii() else normalize("NFC", text.casefold())
 
 
 def _is_plain(text: str) -> bool:

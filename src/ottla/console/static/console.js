@@ -1,5 +1,6 @@
 // Enhancements for the server-rendered pages. This code never builds HTML from data.
 import { startLiveUpdates } from "./live.js";
+import { highlightJson, startSearch, toggleDetails } from "./records.js";
 
 const root = document.documentElement;
 
@@ -10,7 +11,7 @@ function toggleTheme() {
 }
 
 function moveRowFocus(step) {
-  const links = [...document.querySelectorAll("tbody td:first-child a")];
+  const links = [...document.querySelectorAll("tbody tr:not(.details) > td:first-child a")];
   links[Math.max(0, links.indexOf(document.activeElement) + step)]?.focus();
 }
 
@@ -25,6 +26,9 @@ function handleKey(event) {
     document.querySelector("[name=q]")?.focus();
   } else if (event.key === "j" || event.key === "k") {
     moveRowFocus(event.key === "j" ? 1 : -1);
+  } else if (event.key === " " && event.target.matches(".record a")) {
+    event.preventDefault();
+    toggleDetails(event.target.closest(".record"));
   }
   awaitsSection = !awaitsSection && event.key === "g";
 }
@@ -32,22 +36,13 @@ function handleKey(event) {
 function handleClick(event) {
   if (event.ctrlKey || event.metaKey || event.shiftKey) return;
   if (event.target.closest("a[href^='/']:not([download])")) root.classList.add("loading");
-  else if (getSelection().isCollapsed) event.target.closest(".records tr")?.querySelector("a")?.click();
+  else if (event.target.matches(".expand") || getSelection().isCollapsed) toggleDetails(event.target.closest(".record"));
 }
 
 function handleSubmit(event) {
   // A double click must not produce a record twice.
   if (event.target.method === "post" && root.classList.contains("loading")) event.preventDefault();
   root.classList.add("loading");
-}
-
-function highlightJson(code) {
-  const parts = code.textContent.split(/("(?:[^"\\]|\\.)*":?)/);
-  code.replaceChildren();
-  for (const text of parts) {
-    const className = text.startsWith('"') ? (text.endsWith(":") ? "json-key" : "json-string") : "";
-    code.append(Object.assign(document.createElement("span"), { className, textContent: text }));
-  }
 }
 
 addEventListener("keydown", handleKey);
@@ -57,5 +52,6 @@ addEventListener("change", ({ target }) => target.matches("[data-submit]") && ta
 addEventListener("pageshow", () => root.classList.remove("loading"));
 document.querySelector("#theme")?.addEventListener("click", toggleTheme);
 document.querySelector("#unencrypted")?.toggleAttribute("hidden", isSecureContext);
-document.querySelectorAll("pre.json code").forEach(highlightJson);
+highlightJson(document);
 startLiveUpdates();
+startSearch();

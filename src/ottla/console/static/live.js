@@ -1,21 +1,10 @@
 // Live views poll their own page, one request at a time, and adopt the part that changed.
+import { find, formatNumber, load } from "./pages.js";
 
 const MAX_TAIL_ROWS = 500;
 const IDLE_FACTOR = 5; // slow pages are polled less often, which bounds the load on the cluster
 
-const find = (selector) => document.querySelector(selector);
 const scrollable = (parent) => [parent, ...parent.querySelectorAll(".card, .tabs, pre")];
-
-async function load(url) {
-  const options = { headers: { "X-Refresh": "1" }, signal: AbortSignal.timeout(35_000) };
-  const response = await fetch(url, options).catch(() => {
-    throw new Error("Cannot reach the console");
-  });
-  if (response.redirected) location.reload(); // the login has expired
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (!response.ok) throw new Error(page.querySelector("#problem")?.dataset.title ?? response.statusText);
-  return page;
-}
 
 async function poll(seconds, update) {
   let busyMs = 0;
@@ -57,15 +46,19 @@ function startTail(tail) {
     find("#tail-state").classList.toggle("good", !isPaused);
   });
   poll(() => 0.5, async () => {
-    const fresh = !isPaused && (await load(next)).querySelector("#tail");
+    const undecided = [...body.querySelectorAll("[data-outcome=open], [data-outcome=unknown]")];
+    const url = `${next}&undecided=${undecided.map((badge) => badge.dataset.write).join("_")}`;
+    const fresh = !isPaused && (await load(url)).querySelector("#tail");
     if (!fresh || isPaused) return;
     next = fresh.dataset.next;
     received += Number(fresh.dataset.received);
     skipped += Number(fresh.dataset.skipped);
+    const decided = new Map([...fresh.querySelector("#outcomes").children].map((badge) => [badge.dataset.write, badge]));
+    for (const badge of undecided) badge.replaceWith(decided.get(badge.dataset.write) ?? "");
     body.prepend(...fresh.querySelectorAll("tbody tr"));
     while (body.rows.length > MAX_TAIL_ROWS) body.deleteRow(-1);
     const kept = body.rows.length === MAX_TAIL_ROWS ? ` · keeping the latest ${MAX_TAIL_ROWS} rows` : "";
-    find("#tail-counts").textContent = `${received.toLocaleString("en")} received · ${skipped.toLocaleString("en")} skipped${kept}`;
+    find("#tail-counts").textContent = `${formatNumber(received)} received · ${formatNumber(skipped)} skipped${kept}`;
   });
 }
 

@@ -1,0 +1,135 @@
+"""Turn binary keys and values into JSON: those of internal topics, and those in a schema registry's format."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from typing import Any, Final
+
+from ottla.client.registry.client import RegistryClient
+from ottla.client.registry.decoder import Decoded, RecordDecoder
+from ottla.config.values import INT32_MAX
+from ottla.console.formats import Part, size
+from ottla.errors import UnsupportedVersion
+from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
+from ottla.protocol.internal.framing import RawCoordinatorRecord, decode_versioned
+from ottla.protocol.internal.group_records import GroupMetadataValue
+from ottla.protocol.internal.readable import COORDINATOR_TOPICS, CoordinatorDecoder, to_plain, type_name
+from ottla.protocol.primitives import DecodeError
+from ottla.protocol.schema import Message
+from ottla.records.record import Headers, Record
+from ottla.schemas.model import InvalidValue
+from ottla.schemas.wire import unframe
+
+THREAD_BYTES: Final = 32 * 1024
+"""Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
+MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
+MAX_FAILED_IDS: Final = 100
+"""Binary data may start like a schema id, and each such id costs a request to the registry."""
+
+
+class Decoder:
+    """Leaves records as they are. Subclasses decode them.
+
+    Attributes:
+        problem: Why the latest record that could not be decoded stays raw.
+    """
+
+    problem = ""
+
+    async def decode(self, record: Record) -> tuple[Part, Part]:
+        """Return the key and the value. What cannot be decoded stays raw and carries the reason."""
+        return Part(record.key), Part(record.value)
+
+    def _raw(self, data: bytes | None, problem: str, schema_id: int | str | None = None) -> Part:
+        self.problem = problem
+        return Part(data, None, schema_id, problem)
+
+
+def decoder_for(topic: str, registry: RegistryClient | None) -> Decoder:
+    """Return the decoder for one request."""
+    if topic in COORDINATOR_TOPICS:
+        return _InternalDecoder(COORDINATOR_TOPICS[topic])
+    return Decoder() if registry is None else _RegistryDecoder(registry)
+
+
+def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bool:
+    """Return whether a key or value looks as if a registry's serializer wrote it."""
+    return _schema_id(data, headers, is_key) is not None
+
+
+def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str | None:
+    """Return the id or GUID, or "" if the header that holds it is malformed."""
+    try:
+        framed = None if data is None else unframe(data, headers, is_key=is_key)
+    except InvalidValue:
+        return ""
+    if framed is None:
+        return None
+    return framed.id if 0 < (framed.id or 0) <= INT32_MAX else framed.guid
+
+
+class _RegistryDecoder(Decoder):
+    def __init__(self, registry: RegistryClient) -> None:
+        self._decoder = RecordDecoder(registry)
+        self._tried: set[int | str] = set()
+        self._failed = 0
+
+    async def decode(self, record: Record) -> tuple[Part, Part]:
+        return await self._part(record.key, record.headers, True), await self._part(record.value, record.headers, False)
+
+    async def _part(self, data: bytes | None, headers: Headers, is_key: bool) -> Part:
+        if data is None or (schema_id := _schema_id(data, headers, is_key)) is None:
+            return Part(data)
+        if len(data) > MAX_DECODED_BYTES:
+            return self._raw(data, f"it is larger than {size(MAX_DECODED_BYTES)}; use ottla consume", schema_id)
+        is_new = schema_id not in self._tried
+        if is_new and self._failed >= MAX_FAILED_IDS:
+            return self._raw(data, f"schema {schema_id} was not looked up, after {MAX_FAILED_IDS} others failed")
+        self._tried.add(schema_id)
+        if len(data) > THREAD_BYTES:
+            part = await asyncio.to_thread(lambda: asyncio.run(self._decode(data, headers, is_key)))
+        else:
+            part = await self._decode(data, headers, is_key)
+        self._failed += is_new and part.encoded is None
+        return part
+
+    async def _decode(self, data: bytes, headers: Headers, is_key: bool) -> Part:
+        result = await self._decoder.decode(data, headers, is_key=is_key)
+        if isinstance(result, Decoded):
+            return Part(_as_json(result.value), data, result.schema_id)
+        return self._raw(data, result.reason, result.schema_id)
+
+
+class _InternalDecoder(Decoder):
+    def __init__(self, decode: CoordinatorDecoder) -> None:
+        self._decode = decode
+
+    async def decode(self, record: Record) -> tuple[Part, Part]:
+        try:
+            decoded = self._decode(record.key or b"", record.value)
+            if isinstance(decoded, RawCoordinatorRecord):
+                raise DecodeError(f"record type {decoded.record_type} or its version is unknown")
+        except DecodeError as error:
+            if record.value is None:
+                return self._raw(record.key, str(error)), Part(None)
+            return Part(record.key), self._raw(record.value, str(error))
+        key = _as_json({"type": type_name(decoded.key), **to_plain(decoded.key)})
+        value = None if decoded.value is None else _as_json(_with_assignments(decoded.value))
+        return Part(key, record.key), Part(value, record.value)
+
+
+def _with_assignments(value: Message) -> Any:
+    """Also decode what the members of a classic consumer group embed as bytes."""
+    plain = to_plain(value)
+    if isinstance(value, GroupMetadataValue) and value.protocol_type == "consumer":
+        for member, shown in zip(value.members, plain["members"], strict=True):
+            with suppress(DecodeError, UnsupportedVersion):
+                shown["subscription"] = to_plain(decode_versioned(ConsumerProtocolSubscription, member.subscription))
+                shown["assignment"] = to_plain(decode_versioned(ConsumerProtocolAssignment, member.assignment))
+    return plain
+
+
+def _as_json(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False).encode(errors="backslashreplace")

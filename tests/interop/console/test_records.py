@@ -1,0 +1,75 @@
+"""Reading records: rows that expand, long searches, transactions in the live tail, and small screens."""
+
+import json
+import sys
+
+from playwright.sync_api import expect
+
+from ottla.client import ProducerSettings
+from ottla.client.sync import Producer
+from tests.interop.console.actions import HTML, column, submit
+from tests.support.process import launched
+from tests.support.web import FREE
+
+SLOW_CONSOLE = """
+from ottla.cli.main import main
+from ottla.console.pages import records
+records.PROGRESS_SECONDS = 0
+main()
+"""
+"""Searches eight offsets per request, however fast the machine is."""
+
+
+def is_within_screen(locator):
+    return locator.evaluate("it => it.getBoundingClientRect().right <= innerWidth && it.getBoundingClientRect().width")
+
+
+def test_rows_expand_in_place_and_fit_a_small_screen(page, console, producer, topic):
+    value = {"name": "Müller", "note": HTML + "x" * 300}
+    producer.send(topic, json.dumps(value).encode(), key=b"order-1", headers=[("trace", b"abc")])
+    page.set_viewport_size({"width": 420, "height": 800})
+    page.goto(f"{console.url}/topics/{topic}")
+    submit(page, "Apply", {"Filter": "müller", "Field": "key = order-1"})
+    address, details = page.url, page.locator(".details")
+    expect(column(page, 5)).to_contain_text('{"name": "Müller"')
+    assert all(is_within_screen(column(page, number).locator("code")) for number in (4, 5))
+    column(page, 5).click()
+    expect(details.locator("pre")).to_have_text(["order-1", json.dumps(value, indent=2, ensure_ascii=False), "abc"])
+    assert all(map(is_within_screen, details.locator("pre").all()))
+    assert (page.url, page.locator("#injected").count()) == (address, 0)
+    page.keyboard.type("j ")
+    expect(details).to_have_count(0)
+    page.get_by_role("button", name="Details of offset 0", expanded=False).click()
+    expect(details).to_contain_text("trace")
+
+
+def test_a_search_runs_to_the_end_and_can_be_stopped(page, console, producer, topic):
+    producer.send_many(topic, [b"needle" if offset in (0, 20, 39) else b"hay" for offset in range(40)])
+    with launched([sys.executable, "-c", SLOW_CONSOLE, "console", "-b", console.address, "--listen", FREE]) as slow:
+        url = slow.wait_for_output(r"console on (\S+)\n")[1]
+        page.route("**/*cursor=0:16", lambda route: None, times=1)  # never responds
+        with page.expect_request("**/*cursor=0:16"):
+            page.goto(f"{url}/topics/{topic}?q=needle")
+        expect(page.locator("#search-count")).to_have_text("24 of 40 offsets searched")
+        expect(column(page, 1)).to_have_text(["39", "20"])
+        page.get_by_role("button", name="Stop").click()
+        expect(page.get_by_role("status")).to_have_text("Stopped")
+        page.get_by_role("button", name="Continue").click()
+        expect(page.get_by_role("status")).to_have_text("Search complete")
+        expect(column(page, 1)).to_have_text(["39", "20", "0"])
+        expect(page.locator("#results footer")).to_have_text("3 shown, newest first")
+
+
+def test_the_live_tail_follows_open_transactions(page, console, producer, topic):
+    page.goto(f"{console.url}/topics/{topic}/tail")
+    marks = page.locator(".record [data-outcome]")
+    with Producer(console.address, settings=ProducerSettings(transactional_id=topic)) as transactional:
+        transactional.begin_transaction()
+        transactional.send(topic, b"first")
+        expect(marks).to_have_text(["open"])
+        transactional.abort_transaction()
+        transactional.begin_transaction()
+        transactional.send(topic, b"second")
+        expect(marks).to_have_text(["open", "aborted"])
+        transactional.commit_transaction()
+        expect(marks).to_have_text(["", "aborted"])
