@@ -28,7 +28,7 @@ class _Field:
     path: str
     kind: str  # scalar, message, group or map
     type: str  # a scalar's keyword, or a message's full name
-    label: str | None  # None unless the schema spells it out
+    label: str | None  # None for proto3's fields without one
     oneof: str | None
 
     @property
@@ -78,7 +78,7 @@ def _label(field: FieldDescriptorProto, syntax: str) -> str | None:
         or field.options.features.field_presence == FeatureSet.LEGACY_REQUIRED
     ):
         return "required"
-    return "optional" if field.proto3_optional or syntax == "proto2" else None
+    return "optional" if field.proto3_optional or syntax != "proto3" else None
 
 
 class _Comparison:

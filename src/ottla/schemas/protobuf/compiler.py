@@ -52,7 +52,8 @@ def _standard_text(text: str, references: Mapping[str, Outline]) -> Outline:
         raise InvalidSchema("the schema is empty")
     descriptor = _decode_descriptor(text)
     if descriptor is None:
-        scanned = outline(text)
+        # With only CR as line endings, protoc would take all that follows a `//` for a comment.
+        scanned = outline(text if "\n" in text else text.replace("\r", "\n"))
         if not scanned.map_entries:
             return scanned
         descriptor = _with_map_entries(_compile_text(scanned, references), scanned.map_entries)

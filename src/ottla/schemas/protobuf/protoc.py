@@ -16,8 +16,7 @@ import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import Mapping
-from itertools import islice
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -27,12 +26,14 @@ from google.protobuf.message import DecodeError
 
 from ottla.schemas.model import InvalidSchema
 
-MAX_CPU_SECONDS: Final = 5.0
+MAX_CPU_SECONDS: Final = 3.0
 MAX_MEMORY_BYTES: Final = 512 << 20
 
 _MAX_MESSAGES: Final = 5
-_MAX_MESSAGE_LENGTH: Final = 300
-_MESSAGE: Final = re.compile(r"(?P<file>[^:]+):(?:(?P<line>\d+):(?P<column>\d+):)? (?P<text>.*)")
+_MAX_ERRORS: Final = 200  # beyond this, a restart is quicker than waiting for the rest
+_MAX_LINE_BYTES: Final = 1000
+_LOGGED_ERROR: Final = re.compile(r"E\d{4} [^\]]*\] (?P<text>.*)")
+_MESSAGE: Final = re.compile(r"(?P<file>[^:]+):(?:(?P<line>\d+):(?P<column>\d+):)? ?(?P<text>.*)")
 
 
 class Protoc:
@@ -67,8 +68,8 @@ class Protoc:
                     files.file[0].name = name
                     (directory / number).write_bytes(files.SerializeToString())
                     arguments.append(f"--descriptor_set_in={number}")
-            if self._run(path, arguments) != 0:
-                raise InvalidSchema(_explain(directory / "errors", names, root))
+            if (errors := self._run(directory, arguments)) is not None:
+                raise InvalidSchema(_explain(errors, names, root))
             try:
                 return list(FileDescriptorSet.FromString((directory / "output").read_bytes()).file)
             except DecodeError:
@@ -81,22 +82,35 @@ class Protoc:
             with contextlib.suppress(BrokenPipeError), child:
                 child.kill()
 
-    def disown(self) -> None:
-        """Leave the child to the process that started it. Call this after a fork."""
-        self._lock = threading.Lock()
-        if self._child is not None:
-            self._child.returncode = 0  # prevents signals and waits
-        self.close()
+    def survive_forks(self) -> None:
+        """Make a fork wait for the current compilation, and start its own child instead of sharing this one."""
 
-    def _run(self, directory: str, arguments: list[str]) -> int:
+        def disown() -> None:
+            if self._child is not None:
+                self._child.returncode = 0  # prevents signals and waits
+            self.close()
+            self._lock.release()
+
+        os.register_at_fork(before=self._lock.acquire, after_in_parent=self._lock.release, after_in_child=disown)
+
+    def _run(self, directory: Path, arguments: list[str]) -> list[str] | None:
+        """Return protoc's errors, or None if it succeeded."""
+        errors: list[str] = []
         with self._lock:
             try:
                 child = self._running_child()
                 assert child.stdin is not None and child.stdout is not None
-                child.stdin.write(json.dumps([directory, arguments]).encode() + b"\n")
+                child.stdin.write(json.dumps([str(directory), arguments]).encode() + b"\n")
                 child.stdin.flush()
-                if response := child.stdout.readline():
-                    return int(response)
+                for output in child.stdout:
+                    line = output[:_MAX_LINE_BYTES].decode(errors="replace").rstrip()
+                    if line.startswith(directory.name):
+                        return None if line.endswith(" 0") else errors
+                    if ": warning: " not in line:
+                        errors.append(line)
+                    if len(errors) > _MAX_ERRORS:
+                        self.close()
+                        return errors
                 raise self._failure(child.wait())
             except BaseException:
                 self.close()  # after an interruption, its response would reach the next caller
@@ -112,11 +126,11 @@ class Protoc:
                 [sys.executable, "-I", "-S", program, library_path, *limits],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
+                stderr=subprocess.STDOUT,
                 start_new_session=True,  # Ctrl-C is for the parent; the child ends with its input
             )
             assert self._child.stdout is not None
-            if not self._child.stdout.readline():
+            if b"ready\n" not in iter(self._child.stdout):
                 raise OSError("protoc did not start; check that `python -m grpc_tools.protoc --version` works")
         return self._child
 
@@ -128,24 +142,23 @@ class Protoc:
         return OSError(f"protoc ended unexpectedly with status {status}; try again")
 
 
-def _explain(errors: Path, names: Mapping[str, str], root: str) -> str:
+def _explain(errors: Iterable[str], names: Mapping[str, str], root: str) -> str:
     """Return protoc's first errors, each with the reference's name instead of the temporary file's."""
-    with errors.open(encoding="utf-8", errors="replace") as lines:
-        matches = (_MESSAGE.match(line) for line in lines)
-        found = list(islice((m for m in matches if m and not m["text"].startswith("warning:")), _MAX_MESSAGES))
     messages = []
-    for match in found:
-        name = names.get(match["file"], match["file"])
-        if name != root and name not in names.values():
-            continue  # a log line
+    for error in errors:
+        if logged := _LOGGED_ERROR.match(error):  # how it reports some faults of descriptors
+            messages.append(logged["text"])
+        match = _MESSAGE.match(error)
+        if match is None or (name := names.get(match["file"], match["file"])) not in names.values():
+            continue
         place = [] if name == root else [name]
         if match["line"]:
             place.append(f"line {match['line']}, column {match['column']}")
-        text = match["text"].replace(f'"{root}"', "the schema").removesuffix(".")[:_MAX_MESSAGE_LENGTH]
+        text = match["text"].replace(f'"{root}"', "the schema").removesuffix(".")
         messages.append(f"{', '.join(place)}: {text}" if place else text)
-    return "; ".join(messages) or "protoc rejected the schema without giving a reason"
+    return "; ".join(messages[:_MAX_MESSAGES]) or "protoc rejected the schema without giving a reason"
 
 
 PROTOC: Final = Protoc()
 atexit.register(PROTOC.close)
-os.register_at_fork(after_in_child=PROTOC.disown)
+PROTOC.survive_forks()

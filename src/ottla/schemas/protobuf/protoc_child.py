@@ -10,7 +10,7 @@ from importlib import import_module
 
 
 def main(library_path: str, max_cpu_seconds: float, max_memory_bytes: int) -> None:
-    """Read a directory and arguments from each line, and respond with protoc's exit status."""
+    """Read a directory and arguments from each line, and follow protoc's messages with its exit status."""
     sys.path.append(library_path)
     compiler = import_module("grpc_tools._protoc_compiler")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -20,12 +20,11 @@ def main(library_path: str, max_cpu_seconds: float, max_memory_bytes: int) -> No
     for line in sys.stdin:
         directory, arguments = json.loads(line)
         os.chdir(directory)
-        with open("errors", "wb") as errors:
-            os.dup2(errors.fileno(), sys.stderr.fileno())
         signal.setitimer(signal.ITIMER_PROF, max_cpu_seconds)  # SIGPROF has no handler, so it ends the process
         status = compiler.run_main([argument.encode() for argument in arguments])
         signal.setitimer(signal.ITIMER_PROF, 0)
-        print(status, flush=True)
+        # protoc never sees the random name, so no schema can make it print this line.
+        print(f"\n{os.path.basename(directory)} {status}", flush=True)
 
 
 if __name__ == "__main__":

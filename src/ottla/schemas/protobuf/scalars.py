@@ -103,7 +103,8 @@ def _float(value: Any, is_single: bool, from_json: bool) -> float:
             number = float(value)
             if is_single:
                 _FLOAT.pack(number)  # the library would turn an overflow into infinity
-            return number
+            if not math.isinf(number) or "inf" in str(value).lower():
+                return number
     raise ValueError(f"a number that fits a {'float' if is_single else 'double'}")
 
 

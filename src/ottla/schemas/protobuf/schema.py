@@ -93,6 +93,10 @@ class ProtobufSchema(ParsedSchema):
         if missing := content.FindInitializationErrors():
             raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}")
         data: bytes = content.SerializeToString(deterministic=True)
+        try:
+            self._message_class(name).FromString(data)  # serializing has no limit on depth, but parsing has
+        except DecodeError as error:
+            raise InvalidValue(f"the value is nested too deeply, or is not this schema's {name}: {error}") from None
         return self._prefixes[name] + data
 
     @cached_property

@@ -22,6 +22,9 @@ from ottla.schemas.protobuf.scalars import is_repeated, read_scalar, write_scala
 MAX_MESSAGE_DEPTH: Final = 100
 """The nesting that Protobuf's parsers accept."""
 
+MAX_FIELDS: Final = 2_000_000
+"""The fields of one decoded record. Two bytes make a message with all its defaults, so its size is no bound."""
+
 _ANY: Final = "google/protobuf/any.proto"
 _DURATION: Final = "google/protobuf/duration.proto"
 _STRUCT: Final = "google/protobuf/struct.proto"
@@ -31,48 +34,57 @@ _WELL_KNOWN: Final = frozenset({_ANY, _DURATION, _STRUCT, _TIMESTAMP, "google/pr
 _CONVERSION_ERRORS: Final = (json_format.Error, DecodeError, ValueError, TypeError, OverflowError, RecursionError)
 
 
-def read_message(message: Any, as_json: bool) -> Any:
+def read_message(message: Message, as_json: bool) -> Any:
     """Return a message's fields by name. Unset ones are left out, unless they cannot be told from their default."""
-    descriptor = message.DESCRIPTOR
-    if descriptor.file.name == _WRAPPERS:
-        return read_scalar(descriptor.fields[0], message.value, as_json)
-    if descriptor.file.name in _WELL_KNOWN:
-        with contextlib.suppress(*_CONVERSION_ERRORS):  # one without a special form is shown as a plain message
-            return _read_well_known(message, as_json)
-    result = {
-        field.name: _read_field(field, getattr(message, field.name), as_json)
-        for field in descriptor.fields
-        if not field.has_presence or message.HasField(field.name)
-    }
-    if descriptor.extension_ranges:
-        for field, content in message.ListFields():
-            if field.is_extension:
-                result[f"[{field.full_name}]"] = _read_field(field, content, as_json)
-    return result
+    return _Reader(as_json).message(message)
 
 
-def _read_well_known(message: Any, as_json: bool) -> Any:
-    file = message.DESCRIPTOR.file
-    if file.name == _TIMESTAMP and not as_json:
-        return message.ToDatetime(UTC)
-    if file.name == _DURATION and not as_json:
-        return message.ToTimedelta()
-    return json_format.MessageToDict(message, preserving_proto_field_name=True, descriptor_pool=file.pool)
+class _Reader:
+    def __init__(self, as_json: bool) -> None:
+        self._as_json = as_json
+        self._fields = 0
 
-
-def _read_field(field: FieldDescriptor, content: Any, as_json: bool) -> Any:
-    if entry := _map_entry(field):
-        return {
-            _json_key(key) if as_json else key: _read_one(entry.fields[1], content[key], as_json)
-            for key in sorted(content)
+    def message(self, message: Any) -> Any:
+        descriptor = message.DESCRIPTOR
+        if descriptor.file.name == _WRAPPERS:
+            return read_scalar(descriptor.fields[0], message.value, self._as_json)
+        if descriptor.file.name in _WELL_KNOWN:
+            with contextlib.suppress(*_CONVERSION_ERRORS):  # one without a special form is shown as a plain message
+                return self._well_known(message)
+        self._fields += len(descriptor.fields)
+        if self._fields > MAX_FIELDS:
+            raise InvalidValue(f"it has more than {MAX_FIELDS} fields, counting unset ones")
+        result = {
+            field.name: self._field(field, getattr(message, field.name))
+            for field in descriptor.fields
+            if not field.has_presence or message.HasField(field.name)
         }
-    if is_repeated(field):
-        return [_read_one(field, item, as_json) for item in content]
-    return _read_one(field, content, as_json)
+        if descriptor.extension_ranges:
+            for field, content in message.ListFields():
+                if field.is_extension:
+                    result[f"[{field.full_name}]"] = self._field(field, content)
+        return result
 
+    def _well_known(self, message: Any) -> Any:
+        file = message.DESCRIPTOR.file
+        if file.name == _TIMESTAMP and not self._as_json:
+            return message.ToDatetime(UTC)
+        if file.name == _DURATION and not self._as_json:
+            return message.ToTimedelta()
+        return json_format.MessageToDict(message, preserving_proto_field_name=True, descriptor_pool=file.pool)
 
-def _read_one(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
-    return read_scalar(field, value, as_json) if field.message_type is None else read_message(value, as_json)
+    def _field(self, field: FieldDescriptor, content: Any) -> Any:
+        if entry := _map_entry(field):
+            return {
+                _json_key(key) if self._as_json else key: self._value(entry.fields[1], content[key])
+                for key in sorted(content)
+            }
+        if is_repeated(field):
+            return [self._value(field, item) for item in content]
+        return self._value(field, content)
+
+    def _value(self, field: FieldDescriptor, value: Any) -> Any:
+        return read_scalar(field, value, self._as_json) if field.message_type is None else self.message(value)
 
 
 def _json_key(key: str | int) -> str:
