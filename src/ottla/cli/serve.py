@@ -1,7 +1,7 @@
 """`ottla serve`: run a broker until a signal stops it.
 
-Stdout gets `ottla ready on HOST:PORT` once clients can connect, then the URL of `--http`; logs go to stderr.
-`--read-only` serves an Ottla or Kafka data directory under its own node id without modifying it.
+Stdout gets `ottla ready on HOST:PORT` once clients can connect, then the URLs of `--http` and `--registry`; logs go to
+stderr. `--read-only` serves an Ottla or Kafka data directory under its own node id without modifying it.
 
 Startup time matters, so this module imports only what a broker needs.
 """
@@ -14,7 +14,7 @@ import gc
 import logging
 import sys
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -29,7 +29,7 @@ from ottla.config.redaction import hide_private_keys
 from ottla.system import IS_WINDOWS, WINDOWS_MESSAGE, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
-    from ottla.cli.serve_http import HttpPort
+    from ottla.cli.serve_port import ChildPort
     from ottla.server import Server
 
 EXIT_USAGE: Final = 2
@@ -121,6 +121,17 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--console-allow-host", action="append", default=[], metavar="NAME", help="a DNS name of the console"
     )
+    parser.add_argument("--registry", metavar="HOST:PORT", help="serve a Confluent-compatible schema registry")
+    parser.add_argument("--registry-tls", action="store_true", help="serve it over HTTPS, with the broker's key store")
+    parser.add_argument(
+        "--registry-allow-anonymous", action="store_true", help="serve the registry off loopback even without a login"
+    )
+    parser.add_argument(
+        "--registry-allow-host", action="append", default=[], metavar="NAME", help="a DNS name of the registry"
+    )
+    parser.add_argument(
+        "--registry-client-config", metavar="FILE", help="the registry's own client properties, for a secured cluster"
+    )
     return parser
 
 
@@ -146,12 +157,12 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
         _log.warning("the open file limit is low; raise it (LimitNOFILE, ulimit -Hn)", extra={"limit": limit})
     server = Server(config, is_read_only=options.read_only is not None, with_metrics=options.http is not None)
     try:
-        http = None if options.http is None else _bind_http(server, options)
-        async with http or nullcontext():
+        async with AsyncExitStack() as stack:
+            ports = await _open_ports(stack, server, options)
             await server.start()
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
-            await _report_ready_until(stopped, server, options, http)
+            await _report_ready_until(stopped, server, options, ports)
     except (ConfigError, StartError) as error:
         return _fail(str(error), EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED)
     await server.stop()
@@ -160,14 +171,21 @@ async def _serve_until(stopped: asyncio.Event, config: BrokerConfig, options: ar
     return 0
 
 
-def _bind_http(server: Server, options: argparse.Namespace) -> HttpPort:
-    from ottla.cli.serve_http import HttpPort
+async def _open_ports(stack: AsyncExitStack, server: Server, options: argparse.Namespace) -> list[ChildPort]:
+    http = registry = None
+    if options.registry is not None:
+        from ottla.cli.serve_registry import RegistryPort
 
-    return HttpPort(server, options)
+        registry = await stack.enter_async_context(RegistryPort(server, options))
+    if options.http is not None:
+        from ottla.cli.serve_http import HttpPort
+
+        http = await stack.enter_async_context(HttpPort(server, options, registry))
+    return [port for port in (http, registry) if port is not None]
 
 
 async def _report_ready_until(
-    stopped: asyncio.Event, server: Server, options: argparse.Namespace, http: HttpPort | None
+    stopped: asyncio.Event, server: Server, options: argparse.Namespace, ports: Sequence[ChildPort]
 ) -> None:
     gc.freeze()  # startup objects live as long as the process, so exclude them from collection
     gc.set_threshold(20_000)  # at the default, one request for many partitions triggers several futile collections
@@ -180,7 +198,7 @@ async def _report_ready_until(
     )
     # READY=1 despite readiness problems: they need an operator, so `systemctl start` would wait forever.
     notify_systemd("READY=1", f"STATUS={status_line(server.readiness_problems())}")
-    lines = [f"ottla ready on {server.address}", *([] if http is None else [http.announce()])]
+    lines = [f"ottla ready on {server.address}", *(line for port in ports for line in port.announce())]
     try:
         print("\n".join(lines), flush=True)
     except OSError:  # the broker does not depend on a reader of its output

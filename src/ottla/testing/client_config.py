@@ -30,6 +30,14 @@ def client_config(library: str, location: Location) -> dict[str, Any]:
     return {**properties, "bootstrap.servers": address}
 
 
+def registry_config(url: str, location: Location) -> dict[str, str]:
+    """Return the settings of a schema registry client."""
+    if location.login is None:
+        return {"url": url}
+    login = location.login.librdkafka
+    return {"url": url, "basic.auth.user.info": f"{login['sasl.username']}:{login['sasl.password']}"}
+
+
 def _login_keywords(login: dict[str, str]) -> dict[str, Any]:
     import ssl
 

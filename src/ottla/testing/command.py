@@ -20,10 +20,12 @@ from ottla.cli.common.output import say_error
 from ottla.cli.common.signals import SIGNAL_EXIT_BASE
 from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
-from ottla.testing.client_config import client_config
+from ottla.schemas.extra import MissingExtra
+from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.options import MAX_BROKERS, Location, Options
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
+REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")
 FORWARDED_SIGNALS: Final = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 NOT_EXECUTABLE: Final = 126
 NOT_FOUND: Final = 127
@@ -39,6 +41,7 @@ NOT_FOUND: Final = 127
 @click.option("--secure", is_flag=True, help="Require TLS and SASL, with generated credentials.")
 @click.option("--brokers", type=click.IntRange(1, MAX_BROKERS), default=1, metavar="COUNT", help="The number of nodes.")
 @click.option("--kafka-version", metavar="RELEASE", help="Offer only the API versions of this Kafka, such as 2.8.")
+@click.option("--registry", is_flag=True, help="Serve a schema registry too.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(
     topics: Sequence[str],
@@ -47,12 +50,14 @@ def run(
     secure: bool,
     brokers: int,
     kafka_version: str | None,
+    registry: bool,
     command: Sequence[str],
 ) -> None:
     """Run COMMAND with a temporary broker, and exit with its exit code.
 
     The address is in OTTLA_BOOTSTRAP and KAFKA_BOOTSTRAP_SERVERS. OTTLA_JAVA_CONFIG and OTTLA_LIBRDKAFKA_CONFIG name
-    files of client properties, which `ottla` commands apply by themselves.
+    files of client properties, which `ottla` commands apply by themselves. With --registry, its URL is in
+    OTTLA_REGISTRY and SCHEMA_REGISTRY_URL.
     Signals are passed on, and the broker runs until COMMAND has exited.
     """
     from ottla.config.broker_config import parse_overrides
@@ -70,12 +75,13 @@ def run(
             location = broker.start(parse_overrides(overrides))
             for topic in topics:
                 broker.create_topic(*_parse_topic(topic), None, {})
-        except (ValueError, KafkaError) as error:
+            exported = _registry_variables(broker.registry_url(), location) if registry else {}
+        except (ValueError, KafkaError, MissingExtra) as error:
             raise click.UsageError(str(error)) from None
         except StartError as error:
             raise click.ClickException(str(error)) from None
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="ottla-run-")))
-        code = child.run(command, _environment(location, variables, directory))
+        code = child.run(command, _environment(location, variables, directory) | exported)
     raise click.exceptions.Exit(code)
 
 
@@ -103,6 +109,13 @@ def _environment(location: Location, variables: Sequence[str], directory: Path) 
     environment = {**os.environ, "OTTLA_JAVA_CONFIG": str(java), "OTTLA_LIBRDKAFKA_CONFIG": str(librdkafka)}
     environment.pop("OTTLA_PROFILE", None)  # it describes another cluster
     return environment | dict.fromkeys((*ADDRESS_VARIABLES, *variables), location.address)
+
+
+def _registry_variables(url: str, location: Location) -> dict[str, str]:
+    """Most registry clients take credentials from the URL."""
+    if user_info := registry_config(url, location).get("basic.auth.user.info"):
+        url = url.replace("://", f"://{user_info}@")
+    return dict.fromkeys(REGISTRY_VARIABLES, url)
 
 
 class _Child:

@@ -24,7 +24,7 @@ from ottla.testing.arguments import (
     to_properties,
     to_settings,
 )
-from ottla.testing.client_config import client_config
+from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.injector import FaultInjector
 from ottla.testing.options import MAX_BROKERS, Location, Options
 from ottla.testing.process.parent import ProcessEnded, RemoteBroker
@@ -136,6 +136,23 @@ class EmbeddedBroker:
             ValueError: The library is unknown.
         """
         return client_config(library, self._started())
+
+    @property
+    def registry_url(self) -> str:
+        """The URL of a schema registry for this broker, which starts on first use and needs the `schemas` extra.
+
+        Restarts and resets keep the URL. The schemas are part of the broker's state, so they follow `reset`, `snapshot`
+        and `restore`. Request faults do not affect the registry.
+        """
+        return self._service.registry_url()
+
+    def registry_config(self) -> dict[str, str]:
+        """Return the settings of confluent-kafka's `SchemaRegistryClient`.
+
+        Returns:
+            A new dictionary with `url`, and the super user's credentials if the broker is secure.
+        """
+        return registry_config(self.registry_url, self._started())
 
     def _started(self) -> Location:
         if self._location is None:

@@ -8,6 +8,7 @@ from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.response_errors import response_errors
 from ottla.protocol.apis import API
 from ottla.protocol.schema import Message
+from ottla.testing.options import REGISTRY_CLIENT_ID
 
 MAX_ENTRIES: Final = 20
 
@@ -27,7 +28,7 @@ class ErrorLog(Interceptor):
 
     def on_response(self, exchange: Exchange, response: Message | None) -> None:
         header, counts = exchange.header, self._counts
-        if response is None:
+        if response is None or header.client_id == REGISTRY_CLIENT_ID:
             return
         for errors in response_errors(response, exchange.context.broker).values():
             for error, topic, partition in errors:

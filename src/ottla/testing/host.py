@@ -70,6 +70,11 @@ class BrokerHost:
     def is_running(self) -> bool:
         return self._run is not None
 
+    @property
+    def server(self) -> ControlledServer:
+        """Raises `RuntimeError` if it is stopped."""
+        return self._current_run().server
+
     def start(self, properties: Mapping[str, str]) -> None:
         """Start a server, on the ports of the previous one. Raises `ConfigError` and `StartError`."""
         if self._listeners:

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 MAX_BROKERS: Final = 32
+REGISTRY_CLIENT_ID: Final = "ottla-test-registry"
+"""Marks the registry's checks of logins and ACLs, which faults and the request log ignore."""
 
 
 class Options(NamedTuple):

@@ -16,6 +16,7 @@ from ottla.protocol.schema import Message, Struct
 from ottla.records.batch import ATTRIBUTES_AT, CURRENT_MAGIC, HEADER_BYTES, MAGIC_AT, RECORD_COUNT_AT
 from ottla.records.compression import Codec
 from ottla.testing.faults.targets import Selector, request_targets
+from ottla.testing.options import REGISTRY_CLIENT_ID
 from ottla.testing.received import ReceivedRequest
 
 MAX_PER_API: Final = 10_000
@@ -53,6 +54,8 @@ class RequestLog(Interceptor):
     def on_request(self, exchange: Exchange) -> None:
         header, context, request = exchange.header, exchange.context, exchange.request
         assert request is not None
+        if header.client_id == REGISTRY_CLIENT_ID:
+            return
         targets = request_targets(request, context.broker)
         entry = ReceivedRequest(
             api=API[header.api_key].name,

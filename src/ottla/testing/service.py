@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.config.values import ConfigError
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.records.record import Record
+from ottla.schemas.extra import require_extra
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
@@ -27,6 +28,9 @@ from ottla.testing.received import ReceivedRequest
 from ottla.testing.report import format_report
 from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
+
+if TYPE_CHECKING:
+    from ottla.testing.registry import RegistryHost
 
 _DIRECTORY_SETTINGS: Final = ("log.dirs", "log.dir", "metadata.log.dir")
 
@@ -47,6 +51,7 @@ class BrokerService:
         self._properties: dict[str, str] = {}
         self._request_faults = RequestFaults()
         self._faults: list[Fault] = []
+        self._registry: RegistryHost | None = None
 
     # -- life cycle --
 
@@ -94,6 +99,9 @@ class BrokerService:
             return self.start(settings, surroundings)
 
     def close(self) -> None:
+        registry, self._registry = self._registry, None
+        if registry is not None:
+            registry.close()
         with self._host.lock:
             try:
                 self.stop(crash=self._owns_data)  # data that is about to be deleted needs no clean shutdown
@@ -118,6 +126,8 @@ class BrokerService:
             replace_files(directory, files)
             self._host.reset(advanced_seconds, skews_ms)
             self.clear_faults()
+            if self._registry is not None:
+                self._registry.reset()
             self._host.start(self._properties)
 
     def _temporary_data(self) -> Path:
@@ -126,6 +136,15 @@ class BrokerService:
         if self._scratch is None:
             raise RuntimeError("the broker has not started; use it in a `with` block or call start()")
         return Path(self._host.directory)
+
+    def registry_url(self) -> str:
+        with self._host.lock:
+            if self._registry is None:
+                require_extra()
+                from ottla.testing.registry import RegistryHost
+
+                self._registry = RegistryHost(self._host)
+            return self._registry.url
 
     # -- time --
 

@@ -7,6 +7,7 @@ import gc
 import logging
 import socket
 from contextlib import AbstractContextManager, nullcontext
+from ssl import SSLContext
 
 import uvicorn
 from starlette.types import ASGIApp
@@ -18,7 +19,7 @@ class _Server(uvicorn.Server):
         return nullcontext()
 
 
-async def serve_http(app: ASGIApp, listener: socket.socket) -> None:
+async def serve_http(app: ASGIApp, listener: socket.socket, tls: SSLContext | None = None) -> None:
     """Serve until cancelled, then give running requests a second to finish."""
     gc.set_threshold(20_000)  # pages allocate several objects per partition, and almost no cycles
     logging.getLogger("uvicorn").setLevel(logging.ERROR)
@@ -32,6 +33,8 @@ async def serve_http(app: ASGIApp, listener: socket.socket) -> None:
         server_header=False,
         timeout_graceful_shutdown=1,
     )
+    config.load()
+    config.ssl = tls  # its own options take only unchanging PEM files
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted connections
     server = _Server(config)
     serving = asyncio.create_task(server.serve([listener]))

@@ -34,6 +34,16 @@ class ConsoleTarget(NamedTuple):
     listeners: Sequence[ListenerTarget]
     is_read_only: bool
     allowed_hosts: Sequence[str]
+    registry_url: str | None
+
+
+class OwnRegistry(NamedTuple):
+    """The registry's listeners and options. With `client`, it reaches its topic as a client with those properties."""
+
+    listeners: Sequence[ListenerTarget]
+    has_acls: bool
+    allowed_hosts: Sequence[str]
+    client: Mapping[str, str] | None
 
 
 class BrokerUnavailable(Exception):

@@ -39,8 +39,8 @@ def reachable_host(bound: str) -> str:
     return {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)
 
 
-def url_of(listener: socket.socket) -> str:
-    """Return the URL for a browser on this machine."""
+def url_of(listener: socket.socket, *, uses_tls: bool = False) -> str:
+    """Return the URL for a client on this machine."""
     bound, port = listener.getsockname()[:2]
-    host = reachable_host(bound)
-    return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
+    scheme, host = "https" if uses_tls else "http", reachable_host(bound)
+    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import ssl
 from functools import partial
 
-from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings
+from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings, RegistryTarget
 from ottla.web.link import BrokerLink, ConsoleTarget
 from ottla.web.own_broker import login_listener
 
@@ -20,4 +21,15 @@ def console_settings(target: ConsoleTarget, link: BrokerLink) -> ConsoleSettings
         allowed_hosts=target.allowed_hosts,
         list_clients=partial(link.call, "clients"),
         listeners=listeners,
+        registry=None if target.registry_url is None else _own_registry(target.registry_url),
     )
+
+
+def _own_registry(url: str) -> RegistryTarget:
+    """The TLS context trusts nothing until it is given the registry's certificate, which may not name this address."""
+    context = None
+    if url.startswith("https:"):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return RegistryTarget(url, context, passes_login=True)

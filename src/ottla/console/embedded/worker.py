@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from ssl import SSLContext
 from typing import Final
 
 from starlette.applications import Starlette
@@ -24,9 +25,10 @@ class _Endpoints:
     def __init__(self, link: BrokerLink) -> None:
         self._link = link
         # Completes when the broker has started. A string says why there is no console.
-        self._target: asyncio.Task[ConsoleTarget | str] = asyncio.create_task(link.call("console", timeout=None))
+        self._target: asyncio.Task[ConsoleTarget | str] = asyncio.create_task(link.call("target", timeout=None))
         self._scrape: asyncio.Task[bytes] | None = None
         self._console: ASGIApp | None = None
+        self._registry_trust: SSLContext | None = None
 
     async def healthz(self, request: Request) -> Response:
         if self._target.done():  # a long recovery must not fail a liveness probe
@@ -48,6 +50,8 @@ class _Endpoints:
         await self._require_started()
         if self._console is None:
             self._console = self._create_console(self._target.result())
+        if self._registry_trust is not None:  # the certificate may have been renewed
+            self._registry_trust.load_verify_locations(cadata=await self._link.call("registry_certificate"))
         await self._console(scope, receive, send)
 
     def _create_console(self, target: ConsoleTarget | str) -> ASGIApp:
@@ -56,7 +60,9 @@ class _Endpoints:
         from ottla.console.app import Console  # loaded on the first visit: many brokers are only scraped
         from ottla.console.embedded.target import console_settings
 
-        return Console(console_settings(target, self._link))
+        settings = console_settings(target, self._link)
+        self._registry_trust = None if settings.registry is None else settings.registry.ssl
+        return Console(settings)
 
     async def _require_started(self) -> None:
         await asyncio.wait([self._target], timeout=STARTUP_WAIT_SECONDS)

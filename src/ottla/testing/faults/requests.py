@@ -13,6 +13,7 @@ from ottla.testing.faults.errors import inject, needs_target
 from ottla.testing.faults.fault import Effect, Fault
 from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.faults.targets import EVERYTHING, Selector, request_targets
+from ottla.testing.options import REGISTRY_CLIENT_ID
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,7 @@ class RequestFaults(PatchingInterceptor):
         rules = [
             rule for rule in self.rules if rule.covers(header.api_key) and rule.client_id in (None, header.client_id)
         ]
-        if not rules or request is None:
+        if not rules or request is None or header.client_id == REGISTRY_CLIENT_ID:
             return None
         targets = request_targets(request, exchange.context.broker)
         for rule in sorted(rules, key=lambda rule: rule.effect.is_failure):

@@ -1,0 +1,108 @@
+"""The broker's side of `ottla serve --registry`. Imported only with that option."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+from collections.abc import Awaitable, Callable
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
+
+from ottla.broker.broker import Broker
+from ottla.broker.runtime.loop import run_steps
+from ottla.broker.runtime.time_slices import Steps
+from ottla.cli.serve_listeners import current_certificate
+from ottla.cli.serve_port import ChildPort
+from ottla.config.values import ConfigError
+from ottla.registry.storage.broker_topic import BrokerTopic
+from ottla.registry.storage.linked_topic import serve_call
+from ottla.schemas.extra import MissingExtra, require_extra
+from ottla.server import Server
+from ottla.web.link import Calls, OwnRegistry
+from ottla.web.listening import is_loopback, url_of
+
+if TYPE_CHECKING:
+    from ottla.security.tls.server import ServerTls
+
+
+class RegistryPort(ChildPort):
+    """Serves a broker's schema registry."""
+
+    def __init__(self, server: Server, options: argparse.Namespace) -> None:
+        try:
+            require_extra()
+        except MissingExtra as error:
+            raise ConfigError(f"--registry: {error}") from None
+        self._options = options
+        self._client = _read_client_config(options.registry_client_config)
+        self._key_store: dict[str, str] | None = None
+        self._tls: ServerTls | None = None
+        if options.registry_tls:
+            from ottla.web.tls import server_tls, tls_properties
+
+            self._key_store = tls_properties(server.config.for_listener("registry").raw)
+            self._tls = server_tls("--registry-tls", self._key_store)
+        log = logging.getLogger("ottla.registry")
+        super().__init__(server, "--registry", options.registry, "ottla.registry.worker", log)
+
+    def _calls(self) -> Calls:
+        return {"topic": partial(serve_call, BrokerTopic(self._run)), "key_store": self._read_key_store}
+
+    async def _read_key_store(self) -> dict[str, str] | None:
+        return self._key_store
+
+    def _run(self, steps: Callable[[Broker], Steps[Any]]) -> Awaitable[Any]:
+        return run_steps(self._server.broker.time_slices, steps(self._server.broker))
+
+    @property
+    def url(self) -> str:
+        return url_of(self._socket, uses_tls=self._tls is not None)
+
+    async def certificate(self) -> bytes:
+        assert self._tls is not None
+        return await current_certificate(self._tls)
+
+    def announce(self) -> list[str]:
+        self._target.set_result(self.target)
+        if isinstance(self.target, str):
+            self._log.warning(self.target)
+            return []
+        return [f"ottla registry on {self.url}"]
+
+    @cached_property
+    def target(self) -> OwnRegistry | str:
+        """The registry's configuration, or why it is disabled. Available once the broker has started."""
+        options, is_clustered = self._options, self._server.config.is_clustered
+        listeners = self._listeners.choose(
+            "registry",
+            "--registry",
+            is_local=is_loopback(self._socket),
+            allows_anonymous=options.registry_allow_anonymous,
+        )
+        if isinstance(listeners, str):
+            return listeners
+        if is_clustered and listeners[0].mechanisms and self._client is None:
+            return (
+                "The registry is disabled: in a cluster with SASL it needs credentials of its own for the topic "
+                "_schemas. Pass them with --registry-client-config FILE."
+            )
+        return OwnRegistry(
+            listeners,
+            has_acls=self._server.broker.authorizer is not None,
+            allowed_hosts=options.registry_allow_host,
+            client={} if is_clustered and self._client is None else self._client,
+        )
+
+
+def _read_client_config(path: str | None) -> dict[str, str] | None:
+    if path is None:
+        return None
+    from ottla.client.properties import ClientProperties
+    from ottla.config.properties import read_properties
+
+    try:
+        properties = read_properties(path)
+        ClientProperties(properties).cluster_settings()  # fail now, rather than in the child process
+    except OSError as error:
+        raise ConfigError(f"--registry-client-config: cannot read {path}: {error.strerror}") from None
+    return properties

@@ -1,0 +1,126 @@
+"""/subjects and /compatibility."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from ottla.acls import Operation
+from ottla.registry import deletion, names
+from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
+from ottla.registry.api.views import Text, show
+from ottla.registry.errors import ApiError, Code
+from ottla.registry.lookup import find_version, latest_version
+from ottla.registry.model import CONTRACT_FIELDS, Content, Json, Version
+from ottla.registry.registration import Proposal
+from ottla.registry.storage.records import decode_references, field
+from ottla.registry.storage.state import State
+from ottla.schemas.limits import MAX_REFERENCES
+from ottla.schemas.model import InvalidSchema, SchemaType
+
+_UNSUPPORTED: Final = (*CONTRACT_FIELDS, "schemaTagsToAdd", "schemaTagsToRemove")
+
+
+async def list_subjects(call: Call) -> list[str]:
+    state, prefix = await call.store.catch_up(), call.prefix
+    only_deleted = call.flag("deletedOnly")
+    shows_deleted = only_deleted or call.flag("deleted")
+    subjects = [
+        subject
+        for subject in state.subjects
+        if names.has_prefix(subject, prefix) and (not only_deleted if state.latest(subject) else shows_deleted)
+    ]
+    return call.page(sorted(await call.caller.allowed(Operation.DESCRIBE, subjects)))
+
+
+async def list_versions(call: Call) -> list[int]:
+    state, only_deleted = await call.read_subject(), call.flag("deletedOnly")
+    deleted = only_deleted or call.flag("deleted")
+    latest_version(state, call.subject, deleted=deleted)
+    versions = state.newest_first(call.subject, deleted=deleted)
+    return call.page(sorted(version.number for version in versions if version.is_deleted or not only_deleted))
+
+
+async def get_version(call: Call) -> Json:
+    return await show(call, *await _find(call, deleted=call.flag("deleted")))
+
+
+async def get_text(call: Call) -> Text:
+    return Text((await get_version(call))["schema"])
+
+
+async def referenced_by(call: Call) -> list[int]:
+    state, version = await _find(call, deleted=True if call.version else call.flag("deleted"))
+    users = [user for user in state.by_target[version.subject, version.number] if not user.is_deleted]
+    return call.page(sorted({user.id for user in users}))
+
+
+async def _find(call: Call, *, deleted: bool) -> tuple[State, Version]:
+    number, state = call.version, await call.read_subject()
+    return state, find_version(state, call.subject, number, deleted=deleted)
+
+
+async def register(call: Call) -> Json:
+    await call.caller.require(Operation.WRITE, call.subject)
+    proposal = await _read_proposal(call)
+    if proposal.id is not None:  # all subjects of a context share its ids
+        await call.caller.require(Operation.WRITE, names.join(proposal.context))
+    version = await call.registrar.register(proposal)
+    return await show(call, call.store.state, version)
+
+
+async def look_up(call: Call) -> Json:
+    state, deleted = await call.read_subject(), call.flag("deleted")
+    proposal = await _read_proposal(call)
+    latest_version(state, call.subject, deleted=deleted)
+    if (found := await call.registrar.find(state, proposal, deleted=deleted)) is None:
+        raise ApiError(Code.NO_SCHEMA, f"Schema not found in subject {call.subject!r}")
+    return await show(call, state, found)
+
+
+async def check_subject(call: Call) -> Json:
+    """Compare with the versions that a registration would."""
+    state = await call.read_subject()
+    proposal = await _read_proposal(call)
+    return _verdict(call, await call.registrar.check(state, proposal, list(state.newest_first(call.subject))[::-1]))
+
+
+async def check_version(call: Call) -> Json:
+    number, state = call.version, await call.read_subject()
+    proposal = await _read_proposal(call)
+    is_first = number is None and state.latest(call.subject) is None
+    earlier = [] if is_first else [find_version(state, call.subject, number)]
+    return _verdict(call, await call.registrar.check(state, proposal, earlier))
+
+
+def _verdict(call: Call, problems: list[str]) -> Json:
+    return {"is_compatible": not problems, **({"messages": problems} if call.flag("verbose") else {})}
+
+
+async def delete_subject(call: Call) -> list[int]:
+    await call.caller.require(Operation.DELETE, call.subject)
+    return await call.store.commit(partial(deletion.delete_subject, call.subject, call.flag("permanent")))
+
+
+async def delete_version(call: Call) -> int:
+    await call.caller.require(Operation.DELETE, call.subject)
+    return await call.store.commit(partial(deletion.delete_version, call.subject, call.version, call.flag("permanent")))
+
+
+async def _read_proposal(call: Call) -> Proposal:
+    body = await call.body()
+    refuse_unsupported(body, _UNSUPPORTED)
+    with invalid_as(Code.INVALID_SCHEMA, "Invalid schema"):
+        if len(field(body, "references", list, [])) > MAX_REFERENCES:
+            raise InvalidSchema(f"the schema has more than {MAX_REFERENCES} references")
+        schema_type = field(body, "schemaType", str, "") or SchemaType.AVRO.value
+        content = Content(schema_type, field(body, "schema", str), decode_references(body))
+        if not content.text.strip():
+            raise InvalidSchema("the schema is empty")
+        if any(len(one.name) + len(one.subject) > 2 * names.MAX_NAME_LENGTH for one in content.references):
+            raise InvalidSchema(f"a reference's name or subject has more than {names.MAX_NAME_LENGTH} characters")
+        schema_id, number = (max(field(body, name, int, 0), 0) or None for name in ("id", "version"))
+    proposal = Proposal(call.subject, content, call.flag("normalize"), schema_id, number)
+    targets = (names.qualify(reference.subject, proposal.context) for reference in content.references)
+    await call.caller.require(Operation.DESCRIBE, *targets)
+    return proposal

@@ -1,0 +1,39 @@
+"""Schemas as the API shows them."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from ottla.registry.api.call import Call
+from ottla.registry.errors import ApiError, Code
+from ottla.registry.model import Json, Version
+from ottla.registry.storage.state import State
+from ottla.schemas.model import SchemaType
+
+
+class Text(str):
+    """A response that is sent as it is, rather than as a JSON string."""
+
+
+def describe(version: Version, text: str | None = None) -> Json:
+    content = version.content
+    return {
+        "subject": version.subject,
+        "version": version.number,
+        "id": version.id,
+        "guid": version.guid,
+        "schemaType": content.type,
+        **({"references": [asdict(one) for one in content.references]} if content.references else {}),
+        **version.contract,
+        "schema": content.text if text is None else text,
+        "deleted": version.is_deleted,
+    }
+
+
+async def show(call: Call, state: State, version: Version) -> Json:
+    """Describe a version in the format that the request asks for."""
+    wanted, content = call.query("format"), version.content
+    if wanted == "resolved" and content.type == SchemaType.AVRO and content.references:
+        raise ApiError(Code.UNPROCESSABLE, "This registry does not support format=resolved; read each reference")
+    is_serialized = wanted == "serialized" and content.type == SchemaType.PROTOBUF
+    return describe(version, await call.analyst.serialize(state, version) if is_serialized else None)

@@ -1,0 +1,34 @@
+"""Finds versions, with the API's errors for those that are missing."""
+
+from __future__ import annotations
+
+from ottla.registry import names
+from ottla.registry.errors import ApiError, Code
+from ottla.registry.model import Version
+from ottla.registry.storage.state import State
+
+
+def latest_version(state: State, subject: str, *, deleted: bool = False) -> Version:
+    if (latest := state.latest(subject, deleted=deleted)) is None:
+        raise ApiError(Code.NO_SUBJECT, f"Subject {subject!r} not found")
+    return latest
+
+
+def find_version(state: State, subject: str, number: int | None, *, deleted: bool = False) -> Version:
+    """Return a version, or without a number the latest."""
+    latest = latest_version(state, subject, deleted=deleted)
+    found = latest if number is None else state.version(subject, number)
+    if found is None or (found.is_deleted and not deleted):
+        raise ApiError(Code.NO_VERSION, f"Version {number} of subject {subject!r} not found")
+    return found
+
+
+def context_of_id(state: State, schema_id: int, subject: str) -> str:
+    """Return the context that a client means by an id. A subject without a context may be in any of them."""
+    context, name = names.split(subject)
+    if name and context == names.DEFAULT_CONTEXT and len(state.contexts) > 1:
+        for candidate in sorted(state.contexts):  # the default context is first
+            qualified = names.join(candidate, name)
+            if any(version.subject == qualified for version in state.by_id[candidate, schema_id]):
+                return candidate
+    return context

@@ -1,0 +1,223 @@
+"""Looks up and registers schemas.
+
+Parsing and comparing may be slow, so they precede the write and hold no lock. The write then checks that what they
+depended on is unchanged, and otherwise the registration starts again.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ottla.registry import names
+from ottla.registry.analysis import Analyst
+from ottla.registry.errors import ApiError, Code
+from ottla.registry.model import MAX_NUMBER, Content, Json, Mode, Version
+from ottla.registry.policies import NORMALIZE, check_writable, config_of, level_of, mode_of
+from ottla.registry.sources import Sources, pin_references
+from ottla.registry.storage import records
+from ottla.registry.storage.state import State
+from ottla.registry.storage.store import Decision, Store
+from ottla.schemas.limits import MAX_SCHEMA_BYTES
+from ottla.schemas.model import InvalidSchema, ParsedSchema, SchemaType
+from ottla.schemas.wire import guid_of
+
+MAX_REPRINTED: Final = 100
+"""How many of a subject's latest versions are recognised in a spelling other than the stored one."""
+
+
+class Proposal(NamedTuple):
+    """A schema that a client sent for a subject, with the id and version that it asks for, if any."""
+
+    subject: str
+    content: Content
+    normalize: bool = False
+    id: int | None = None
+    number: int | None = None
+
+    @property
+    def context(self) -> str:
+        return names.split(self.subject)[0]
+
+
+class _Draft(NamedTuple):
+    """A valid schema, as it would be stored."""
+
+    content: Content
+    parsed: ParsedSchema
+
+
+class _Basis(NamedTuple):
+    """What the verdict on a proposal depends on."""
+
+    mode: str
+    config: Json
+    earlier: Sequence[Version]
+    referenced: Sequence[Version]
+
+
+class Registrar:
+    """Its coroutines raise `ApiError`, `InvalidSchema` and `KafkaError`."""
+
+    def __init__(self, store: Store, analyst: Analyst) -> None:
+        self._store = store
+        self._analyst = analyst
+
+    async def find(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | None:
+        """Return the subject's newest version that has this schema."""
+        found = await self._find_or_draft(state, proposal, deleted=deleted)
+        return found if isinstance(found, Version) else None
+
+    async def check(self, state: State, proposal: Proposal, earlier: Sequence[Version]) -> list[str]:
+        """Return why a schema may not follow these versions."""
+        draft = await self._draft(state, proposal)
+        return await self._analyst.compare(state, config_of(state, proposal.subject), draft.parsed, earlier)
+
+    async def register(self, proposal: Proposal) -> Version:
+        """Return the version that has this schema, which is added unless the subject has it."""
+        names.check_subject(proposal.subject)
+        while True:
+            state = await self._store.catch_up()
+            basis = _basis(state, proposal)
+            if basis.mode == Mode.IMPORT and proposal.id is not None:
+                content = await self._imported(state, proposal)
+            else:
+                found = await self._find_or_draft(state, proposal, deleted=False)
+                if isinstance(found, Version) and proposal.id in (None, found.id):
+                    return found
+                _check_mode(state, proposal)
+                assert isinstance(found, _Draft)
+                content = found.content
+                if problems := await self._analyst.compare(state, basis.config, found.parsed, basis.earlier):
+                    raise ApiError(
+                        Code.INCOMPATIBLE,
+                        f"The schema is incompatible with an earlier version of subject {proposal.subject!r} "
+                        f"at the level {level_of(basis.config)}: {'; '.join(problems)}",
+                    )
+            if (version := await self._store.commit(partial(_decide, proposal, content, basis))) is not None:
+                return version
+
+    async def _imported(self, state: State, proposal: Proposal) -> Content:
+        """Keep the text, because its GUID depends on it. A Protobuf descriptor in base64 is no text."""
+        printed, text = (await self._draft(state, proposal)).content, proposal.content.text
+        is_descriptor = printed.type == SchemaType.PROTOBUF and not {";", "{"} & set(text)
+        return printed if proposal.normalize or is_descriptor else printed._replace(text=text)
+
+    async def _draft(self, state: State, proposal: Proposal) -> _Draft:
+        content = pin_references(state, proposal.context, proposal.content, deleted=True)
+        source = Sources(state).build(proposal.context, content)
+        normalize = _normalizes(state, proposal)
+        parsed, text = await self._analyst.parse(source, normalize=normalize)
+        if len(text.encode(errors="replace")) > MAX_SCHEMA_BYTES:
+            raise InvalidSchema(f"the schema has more than {MAX_SCHEMA_BYTES} bytes as the registry prints it")
+        references = sorted(content.references, key=lambda one: one.name) if normalize else content.references
+        return _Draft(Content(content.type, text, tuple(references)), parsed)
+
+    async def _find_or_draft(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | _Draft:
+        subject, normalize = proposal.subject, _normalizes(state, proposal)
+        if found := _with_content(state, subject, proposal.content, deleted=deleted):
+            return found
+        draft = await self._draft(state, proposal)
+        if found := _with_content(state, subject, draft.content, deleted=deleted):
+            return found
+        # Another registry, or this one without normalisation, may have stored the same schema in other words.
+        similar = [
+            version
+            for version in islice(state.newest_first(subject, deleted=deleted), MAX_REPRINTED)
+            if version.content.type == draft.content.type
+            and set(version.content.references) == set(draft.content.references)
+        ]
+        await self._analyst.print_stored(state, similar, normalize=normalize)
+        return next((version for version in similar if version.printed[normalize] == draft.content.text), draft)
+
+
+def _normalizes(state: State, proposal: Proposal) -> bool:
+    return proposal.normalize or config_of(state, proposal.subject).get(NORMALIZE) is True
+
+
+def _with_content(state: State, subject: str, content: Content, *, deleted: bool = False) -> Version | None:
+    versions = (one for one in state.by_subject_and_content[subject, content] if deleted or not one.is_deleted)
+    return max(versions, key=lambda version: version.number, default=None)
+
+
+def _basis(state: State, proposal: Proposal) -> _Basis:
+    config = config_of(state, proposal.subject)
+    level = level_of(config)
+    earlier = list(islice(state.newest_first(proposal.subject), None if level.transitive else 1))[::-1]
+    sources = Sources(state)
+    sources.build(proposal.context, proposal.content)
+    return _Basis(mode_of(state, proposal.subject), config, level.select(earlier), list(sources.used))
+
+
+def _check_mode(state: State, proposal: Proposal) -> None:
+    """Check a proposal that is not an import."""
+    check_writable(state, proposal.subject)
+    if mode_of(state, proposal.subject) == Mode.IMPORT:
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} is in IMPORT mode, so the schema needs an id")
+    if proposal.id is not None:
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} must be in IMPORT mode to choose an id")
+
+
+def _decide(proposal: Proposal, content: Content, basis: _Basis, state: State) -> Decision[Version | None]:
+    """The result is None if the proposal must be examined again."""
+    if _basis(state, proposal) != basis:
+        return None, []
+    is_import = proposal.id is not None
+    existing = _with_content(state, proposal.subject, content)
+    if is_import and proposal.number is not None:
+        existing = state.version(proposal.subject, proposal.number)
+    if existing and not existing.is_deleted and existing.content == content and proposal.id in (None, existing.id):
+        return existing, []
+    pin_references(state, proposal.context, content, deleted=is_import)
+    version = _new_version(state, proposal, content)
+    changes = [] if version.context in state.contexts else [records.put_context(version.context)]
+    return version, [*changes, records.put_version(version)]
+
+
+def _new_version(state: State, proposal: Proposal, content: Content) -> Version:
+    subject, context = proposal.subject, proposal.context
+    number = _choose_number(state, proposal)
+    if proposal.id is not None:
+        guid = guid_of(content.text, content.references)
+        same = _check_id(state, context, proposal.id, content, guid)
+        return Version(subject, number, proposal.id, same.guid if same else guid, content, others=_contract(same))
+    contract = _contract(state.latest(subject))  # dropping it would switch off rules that clients apply
+    for same in state.by_content[context, content]:
+        served = state.by_id.last((context, same.id))
+        if same.contract == contract and served is not None and served.content == content:
+            return Version(subject, number, same.id, same.guid, content, others=contract)
+    schema_id = state.highest_ids.get(context, 0) + 1
+    if schema_id > MAX_NUMBER:
+        raise ApiError(Code.NOT_PERMITTED, f"Context {context!r} has used the highest id; use another context")
+    guid = guid_of(content.text + (json.dumps(contract) if contract else ""), content.references)
+    return Version(subject, number, schema_id, guid, content, others=contract)
+
+
+def _contract(version: Version | None) -> Json:
+    return {} if version is None else version.contract
+
+
+def _choose_number(state: State, proposal: Proposal) -> int:
+    last = state.latest(proposal.subject, deleted=True)
+    following = 1 if last is None else last.number + 1
+    number = proposal.number or following
+    if number > MAX_NUMBER:
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} has used the highest version")
+    if proposal.id is None and number != following:
+        raise ApiError(Code.INVALID_SCHEMA, f"The version is {number}, but the subject's next version is {following}")
+    taken = state.version(proposal.subject, number)
+    if taken is not None and taken.id != proposal.id:
+        raise ApiError(Code.NOT_PERMITTED, f"The {taken} exists with id {taken.id}; delete it permanently first")
+    return number
+
+
+def _check_id(state: State, context: str, schema_id: int, content: Content, guid: str) -> Version | None:
+    """Raise unless an id is new or means this schema. Returns a version that has it."""
+    same = state.by_id.last((context, schema_id))
+    is_same = state.retired_ids.get((context, schema_id), guid) == guid if same is None else same.content == content
+    if not is_same:
+        raise ApiError(Code.NOT_PERMITTED, f"The id {schema_id} was given to another schema, which records may name")
+    return same

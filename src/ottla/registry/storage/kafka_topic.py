@@ -1,0 +1,102 @@
+"""The topic on any Kafka-compatible cluster, reached as a client."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigResource
+from ottla.client.connection import Connection
+from ottla.client.errors import raise_error
+from ottla.client.leaders import call_leaders
+from ottla.client.list_offsets import list_offsets
+from ottla.clock import SystemClock
+from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, Chunk
+
+T = TypeVar("T")
+
+_PARTITION = TopicPartition(TOPIC, 0)
+
+
+class KafkaTopic:
+    """A `SchemasTopic`. The caller closes `admin`."""
+
+    def __init__(self, admin: Admin) -> None:
+        self._admin = admin
+        self._cluster = admin.cluster
+
+    async def create(self) -> None:
+        replicas = min(len(self._cluster.brokers), MAX_REPLICAS)
+        await self._admin.create_topic(TOPIC, partitions=1, replication_factor=replicas, configs=TOPIC_CONFIGS)
+
+    async def describe(self) -> tuple[int, str]:
+        resource = ConfigResource.topic(TOPIC)
+        configs = _checked((await self._admin.describe_configs([resource], ["cleanup.policy"]))[resource])
+        return len((await self._cluster.topic(TOPIC)).partitions), configs["cleanup.policy"].value or ""
+
+    async def read(self, offset: int) -> Chunk | None:
+        await self._cluster.load_topics([TOPIC])
+        if isinstance(self._cluster.topic_errors.get(TOPIC), UnknownTopicOrPartition):
+            return None
+        try:
+            return await self._call_leader(lambda connection: self._fetch(connection, offset))
+        except UnknownTopicOrPartition:
+            if TOPIC in self._cluster.topics:
+                raise
+            return None
+
+    async def _fetch(self, connection: Connection, offset: int) -> Chunk:
+        if (topic := self._cluster.topics.get(TOPIC)) is None:
+            raise UnknownTopicOrPartition
+        wanted = FetchPartition(
+            current_leader_epoch=topic.partitions[0].leader_epoch, fetch_offset=offset, partition_max_bytes=READ_BYTES
+        )
+        request = FetchRequest(
+            isolation_level=IsolationLevel.READ_COMMITTED,
+            topics=[FetchTopic(topic=TOPIC, topic_id=topic.topic_id, partitions=[wanted])],
+        )
+        response = await connection.call(ApiKey.FETCH, request, FetchResponse)
+        raise_error(response.error_code)
+        if not response.responses:
+            raise LeaderNotAvailable("a quota throttles the registry's fetches")
+        found = response.responses[0].partitions[0]
+        if found.error_code == OffsetOutOfRange.code:  # such a response need not say where the log starts
+            start = _checked((await list_offsets(self._cluster, {_PARTITION: EARLIEST_TIMESTAMP}))[_PARTITION])
+            return Chunk(topic.topic_id, None, start.offset, start.offset)
+        raise_error(found.error_code)
+        assert isinstance(found.records, bytes | memoryview | None)
+        aborted = [(one.producer_id, one.first_offset) for one in found.aborted_transactions or ()]
+        return Chunk(topic.topic_id, bytes(found.records or b""), found.log_start_offset, found.high_watermark, aborted)
+
+    async def append(self, attempt: Attempt) -> None:
+        data = PartitionProduceData(records=attempt.batch(SystemClock().wall_ms()))
+        request = ProduceRequest(
+            acks=-1,
+            timeout_ms=self._cluster.api_timeout_ms,
+            topic_data=[TopicProduceData(name=TOPIC, topic_id=attempt.topic_id, partition_data=[data])],
+        )
+
+        async def produce(connection: Connection) -> None:
+            response = await connection.call(ApiKey.PRODUCE, request, ProduceResponse)
+            result = response.responses[0].partition_responses[0]
+            raise_error(result.error_code, result.error_message)
+
+        await self._call_leader(produce)
+
+    async def _call_leader(self, send: Callable[[Connection], Awaitable[T]]) -> T:
+        async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, T | KafkaError]:
+            return {_PARTITION: await send(connection)}
+
+        return _checked((await call_leaders(self._cluster, [_PARTITION], request))[_PARTITION])
+
+
+def _checked(result: T | KafkaError) -> T:
+    if isinstance(result, KafkaError):
+        raise result
+    return result

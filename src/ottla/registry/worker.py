@@ -1,0 +1,49 @@
+"""The child process that serves the port of `ottla serve --registry`."""
+
+from __future__ import annotations
+
+import socket
+from functools import partial
+
+from ottla.client.admin.admin import Admin
+from ottla.client.properties import ClientProperties
+from ottla.registry.app import CLIENT_DEFAULTS, Registry, error_response
+from ottla.registry.errors import ApiError, Code
+from ottla.registry.storage.kafka_topic import KafkaTopic
+from ottla.registry.storage.linked_topic import LinkedTopic
+from ottla.registry.storage.topic import SchemasTopic
+from ottla.web.http_server import serve_http
+from ottla.web.link import BrokerLink, OwnRegistry
+from ottla.web.logins import LoginListener
+from ottla.web.own_broker import login_listener
+from ottla.web.worker import run_worker
+
+
+async def _serve(listener: socket.socket, link: BrokerLink) -> None:
+    """Connections queue until the broker has started."""
+    context = None
+    if (key_store := await link.call("key_store", timeout=None)) is not None:
+        from ottla.web.tls import reloading_context, server_tls
+
+        context = reloading_context(server_tls("--registry-tls", key_store))
+    target: OwnRegistry | str = await link.call("target", timeout=None)
+    if isinstance(target, str):
+        await serve_http(error_response(ApiError(Code.FORBIDDEN, target)), listener, context)
+        return
+    listeners = [login_listener(one, CLIENT_DEFAULTS, partial(link.call, "certificate")) for one in target.listeners]
+    is_open = not (target.has_acls or listeners[0].mechanisms)
+    registry = Registry(_topic(target, listeners[0], link), () if is_open else listeners, target.allowed_hosts)
+    await registry.serve(listener, context)
+
+
+def _topic(target: OwnRegistry, listener: LoginListener, link: BrokerLink) -> SchemasTopic:
+    if target.client is None:
+        return LinkedTopic(link)
+    properties = ClientProperties(target.client)
+    if properties.bootstrap:
+        return KafkaTopic(Admin(properties.bootstrap, cluster=properties.cluster_settings(CLIENT_DEFAULTS)))
+    return KafkaTopic(Admin(listener.bootstrap, cluster=properties.cluster_settings(listener.cluster)))
+
+
+if __name__ == "__main__":
+    run_worker(_serve)

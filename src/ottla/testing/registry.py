@@ -1,0 +1,98 @@
+"""The schema registry of a test broker. It is imported and started on first use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing, closing
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+from starlette.types import Receive, Scope, Send
+
+from ottla.broker.broker import Broker
+from ottla.broker.runtime.time_slices import Steps
+from ottla.cli.serve_listeners import OwnListeners
+from ottla.errors import BrokerNotAvailable
+from ottla.registry.app import CLIENT_DEFAULTS, Registry
+from ottla.registry.storage.broker_topic import BrokerTopic
+from ottla.testing.host import BrokerHost
+from ottla.testing.loop_thread import BrokerThread
+from ottla.testing.options import REGISTRY_CLIENT_ID
+from ottla.web.http_server import serve_http
+from ottla.web.listening import listen, url_of
+from ottla.web.logins import LoginListener
+from ottla.web.own_broker import login_listener
+
+ALLOWED_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
+
+_CLIENT: Final = replace(CLIENT_DEFAULTS, connection=replace(CLIENT_DEFAULTS.connection, client_id=REGISTRY_CLIENT_ID))
+
+T = TypeVar("T")
+
+
+class RegistryHost:
+    """Serves on a thread and a port of its own, which outlive the broker's restarts. The broker must be running."""
+
+    def __init__(self, host: BrokerHost) -> None:
+        self._host = host
+        self._listeners = _login_listeners(host)
+        self._socket = listen("the registry", "127.0.0.1:0")
+        self.url = url_of(self._socket)
+        self._thread = BrokerThread()
+        self._generation = 0
+        self._thread.run(self._start())
+
+    def reset(self) -> None:
+        """Forget what was read, because the broker's data has been replaced. Call it with the host's lock."""
+        self._generation += 1
+        self._thread.run(self._replace_registry())
+
+    def close(self) -> None:
+        """Call it without the host's lock, for which a request may be waiting."""
+        with closing(self._socket):
+            self._thread.close()
+
+    async def _start(self) -> None:
+        self._following = self._follow_new_registry()
+        self._serving = asyncio.create_task(serve_http(self._respond, self._socket))
+
+    async def _replace_registry(self) -> None:
+        self._following.cancel()
+        self._following = self._follow_new_registry()
+
+    def _follow_new_registry(self) -> asyncio.Task[None]:
+        async def follow(registry: Registry) -> None:
+            async with aclosing(registry):
+                await registry.follow()
+
+        self._registry = Registry(BrokerTopic(partial(self._run, self._generation)), self._listeners, ALLOWED_HOSTS)
+        return asyncio.create_task(follow(self._registry))
+
+    async def _respond(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._registry(scope, receive, send)
+
+    async def _run(self, generation: int, steps: Callable[[Broker], Steps[T]]) -> T:
+        def run() -> T:
+            with self._host.lock:
+                if not self._host.is_running or generation != self._generation:
+                    raise BrokerNotAvailable("the test broker is stopped")
+                return self._host.run(steps)
+
+        return await asyncio.to_thread(run)
+
+
+def _login_listeners(host: BrokerHost) -> list[LoginListener]:
+    """Callers log in and have permissions as with `ottla serve --registry`."""
+    server = host.server
+    if server.broker.authorizer is None and not any(listener.uses_sasl for listener in server.config.listeners):
+        return []
+    own = OwnListeners(server)
+    targets = own.choose("registry", "its address", is_local=True, allows_anonymous=False)
+    if isinstance(targets, str):
+        raise RuntimeError(targets)
+
+    listeners = [login_listener(target, _CLIENT, own.certificate) for target in targets]
+    nodes = ",".join(host.addresses.values())  # any of them may be stopped
+    return [one._replace(bootstrap=nodes) if one.bootstrap in host.addresses.values() else one for one in listeners]
