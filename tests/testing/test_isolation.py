@@ -6,9 +6,11 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from ottla.client import sync
 from ottla.errors import KafkaStorageError
 from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
@@ -156,6 +158,26 @@ def test_relative_paths_follow_the_tests_directory(ottla_broker, tmp_path, monke
     monkeypatch.chdir(tmp_path)
     with EmbeddedBroker({"log.dirs": "data"}):
         assert (tmp_path / "data/meta.properties").exists()
+
+
+def test_a_relative_directory_stays_where_the_broker_started(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with EmbeddedBroker({"log.dirs": "data"}) as broker:
+        broker.produce("t", "kept")
+        monkeypatch.chdir(tmp_path / "data")
+        broker.restart()
+        assert broker.topics() == ["t"]
+
+
+def test_the_broker_does_not_call_a_mock_of_the_clock(ottla_broker):
+    with mock.patch("ottla.testing.process.parent_clock.time") as patched:  # other threads keep the real module
+        ottla_broker.produce("t", "x", timestamp_ms=100_000)
+    patched.time.assert_not_called()
+
+
+def test_a_mocked_process_id_is_not_taken_for_a_fork(ottla_broker):
+    with sync.Producer(ottla_broker.address) as producer, mock.patch("os.getpid", return_value=0):
+        assert producer.send("t", b"x").offset == 0
 
 
 def test_threads_get_their_own_results(ottla_broker):

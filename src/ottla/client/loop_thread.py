@@ -22,6 +22,8 @@ T = TypeVar("T")
 
 RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
+_getpid: Final = os.getpid
+"""Bound early: a test that mocks it would look like a fork, in which closing a client does nothing."""
 
 
 def _start_thread(function: Callable[[], object]) -> int:
@@ -90,7 +92,7 @@ class LoopThread:
     def __init__(self) -> None:
         is_green = not inspect.isbuiltin(_thread.start_new_thread)  # patched by gevent or eventlet
         self._loop = _Loop(cast("selectors.BaseSelector", _GreenSelector()) if is_green else None)
-        self._pid = os.getpid()
+        self._pid = _getpid()
         self._thread_id = _start_thread(self._serve)
 
     def _serve(self) -> None:
@@ -103,7 +105,7 @@ class LoopThread:
     @property
     def is_alive(self) -> bool:
         """False in a forked child and during interpreter shutdown."""
-        return not sys.is_finalizing() and self._pid == os.getpid()
+        return not sys.is_finalizing() and self._pid == _getpid()
 
     @property
     def is_current(self) -> bool:

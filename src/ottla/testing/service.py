@@ -89,6 +89,9 @@ class BrokerService:
         if not settings.get("log.dirs") and not settings.get("log.dir"):
             settings["log.dirs"] = scratch / "data"
         self._properties = to_properties(settings)
+        for name in self._properties.keys() & _DIRECTORY_SETTINGS:  # the working directory changes with each start
+            paths = filter(None, map(str.strip, self._properties[name].split(",")))
+            self._properties[name] = ",".join(str(Path(path).absolute()) for path in paths)
 
     def stop(self, crash: bool) -> None:
         self._host.stop(crash=crash)
