@@ -156,7 +156,7 @@ def test_json_is_as_promised(
 
 
 def test_every_command_that_prints_json_has_made_a_promise() -> None:
-    answering = {path for path, _ in leaf_commands()} - {"run", "console", "completion"}
+    answering = {path for path, _ in leaf_commands()} - {"run", "console", "registry", "completion"}
     assert answering == SHAPES.keys()
 
 

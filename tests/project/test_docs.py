@@ -176,6 +176,7 @@ def test_every_command_that_answers_can_do_it_in_json() -> None:
 WITHOUT_JSON: Final = (
     "run",
     "console",
+    "registry",
     "completion",
 )
 
@@ -199,7 +200,7 @@ def test_the_examples_of_all_commands_work(
     for path, context in leaf_commands():
         if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
             continue
-        if path == "console":  # keeps running; see tests/console/test_commands.py
+        if path in ("console", "registry"):  # these keep running; see test_commands.py in their own tests
             continue
         for line in example_lines(context):
             if "--share-group" in line:  # follows a queue until interrupted; docs/how-to/queues.md runs one

@@ -30,6 +30,7 @@ COMMANDS: Final = {
     "serve": Entry("ottla.cli.registry", "serve", "Run a broker."),
     "run": Entry("ottla.testing.command", "run", "Run a command with a temporary broker."),
     "console": Entry("ottla.cli.commands.console", "console", "Serve the web console for a cluster."),
+    "registry": Entry("ottla.cli.commands.schema_registry", "registry", "Serve a schema registry for a cluster."),
     "topics": Entry(
         "ottla.cli.commands.topics", "topics", "Create, list, describe, alter, grow, trim and delete topics."
     ),

@@ -249,7 +249,7 @@ def test_every_command_that_connects_is_tried_on_a_dead_port() -> None:
         if any(parameter.name == "bootstrap" for parameter in context.command.params)
     }
     tried = {" ".join(words[: len(path.split())]) for words in UNREACHABLE for path in connecting}
-    assert connecting - tried == {"console"}  # a server, which outlasts its cluster
+    assert connecting - tried == {"console", "registry"}  # servers, which outlast their cluster
 
 
 @pytest.fixture
