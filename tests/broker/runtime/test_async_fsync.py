@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import resource
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -278,3 +279,17 @@ def test_a_stop_waits_for_what_is_under_way(files: list[Opened]) -> None:
 
     asyncio.run(stop())
     assert ends == [None] * 3
+
+
+def test_the_queue_is_created_after_a_lack_of_descriptors_has_ended() -> None:
+    async def scenario() -> None:
+        kernel, limits = AsyncFsync(asyncio.get_running_loop()), resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            assert not kernel.open()
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert kernel.open()
+        kernel.close()
+
+    asyncio.run(scenario())

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from ottla.engine import Sync
 from ottla.extensions import load_extension
-from ottla.system import HAS_KERNEL_AIO
+from ottla.system import HAS_KERNEL_AIO, has_free_descriptor
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
@@ -44,7 +44,7 @@ class AsyncFsync:
 
     def open(self) -> bool:
         """Create the queue, which takes about 40 ms; return False if asynchronous I/O is unavailable."""
-        if self._context is None and not self._is_unavailable:
+        if self._context is None and not self._is_unavailable and has_free_descriptor():  # a shortage is temporary
             try:
                 module = self._load("caio", "linux_aio")
                 context = module.Context(QUEUE_DEPTH)
