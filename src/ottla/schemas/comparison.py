@@ -5,12 +5,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from ottla.schemas.limits import MAX_COMPARISON_STEPS, MAX_DEPTH
+from ottla.schemas.limits import MAX_COMPARISON_STEPS
 from ottla.schemas.model import Incompatibility
 from ottla.schemas.paths import ROOT, path_of
 
 _T = TypeVar("_T")
 _MAX_FINDINGS: Final = 50
+_MAX_NESTED_CALLS: Final = 32
+_MAX_PATH: Final = 200  # a message shows only the ends of a longer one
 
 
 class Finding(NamedTuple):
@@ -26,56 +28,63 @@ class _TooComplex(Exception):
 
 
 class Comparison(ABC, Generic[_T]):
-    """Compares each pair of types once, so that shared and recursive types cost no more than their text."""
+    """Remembers each pair of types, so that shared and recursive types cost no more than their text.
+
+    A pair is assumed to be compatible when it is met inside itself, or too deep for the stack. If that proves wrong,
+    the comparison is repeated with the incompatibilities that are known by then.
+    """
 
     def __init__(self) -> None:
         self._results: dict[tuple[int, int], list[Finding]] = {}
         self._assumed: set[tuple[int, int]] = set()
+        self._postponed: list[tuple[_T, _T]] = []
+        self._assumed_wrongly = False
         self._steps = 0
         self._depth = 0
 
     def run(self, reader: _T, writer: _T) -> list[Incompatibility]:
         """Return why `reader` cannot read what `writer` wrote."""
         try:
-            findings = self.compare(reader, writer)
-        except (_TooComplex, RecursionError):
-            message = f"the comparison takes more than {MAX_COMPARISON_STEPS} steps or {MAX_DEPTH} levels"
-            return [Incompatibility(ROOT, "TOO_COMPLEX", message)]
+            findings = self._settle(reader, writer)
+        except _TooComplex:
+            return [Incompatibility(ROOT, "TOO_COMPLEX", f"comparing takes more than {MAX_COMPARISON_STEPS} steps")]
         return [Incompatibility(path_of(each.path), each.rule, each.message) for each in findings]
+
+    def _settle(self, reader: _T, writer: _T) -> list[Finding]:
+        while not (findings := self.compare(reader, writer)):
+            while self._postponed:
+                self.compare(*self._postponed.pop())
+            if not self._assumed_wrongly:
+                break
+            self.spend(len(self._results) // 20)
+            self._results = {pair: found for pair, found in self._results.items() if found}
+            self._assumed.clear()
+            self._assumed_wrongly = False
+        return findings
 
     def compare(self, reader: _T, writer: _T, step: str | int | None = None) -> list[Finding]:
         """Return the findings for a pair that is reached by `step`. The types must outlive the comparison."""
-        self.spend(1)
         pair = id(reader), id(writer)
-        findings = self._results.get(pair)
-        if findings is None:
-            findings = self._compare_new(pair, reader, writer)
-        elif not findings:
+        if pair in self._results:
             self._assumed.add(pair)
-        self.spend(len(findings) // 4)
-        return [each if step is None else each._replace(path=(step, *each.path)) for each in findings]
+        elif self._depth >= _MAX_NESTED_CALLS:
+            self._assumed.add(pair)
+            self._postponed.append((reader, writer))
+        else:
+            self._results[pair] = []
+            self._depth += 1
+            self._results[pair] = list(dict.fromkeys(self.differences(reader, writer)))[:_MAX_FINDINGS]
+            self._depth -= 1
+            self._assumed_wrongly |= bool(self._results[pair]) and pair in self._assumed
+        findings = self._results.get(pair, [])
+        self.spend(1 + len(findings) // 4)
+        return [each if step is None else each._replace(path=(step, *each.path[-_MAX_PATH:])) for each in findings]
 
     def spend(self, steps: int) -> None:
         """Count work towards the limit."""
         self._steps += steps
-        if self._steps > MAX_COMPARISON_STEPS or self._depth > MAX_DEPTH:
+        if self._steps > MAX_COMPARISON_STEPS:
             raise _TooComplex
-
-    def _compare_new(self, pair: tuple[int, int], reader: _T, writer: _T) -> list[Finding]:
-        # A pair that is met again inside itself counts as compatible there.
-        self._results[pair] = []
-        self._assumed.discard(pair)
-        known = len(self._results)
-        self._depth += 1
-        findings = self.differences(reader, writer)[:_MAX_FINDINGS]
-        self._depth -= 1
-        if findings and pair in self._assumed:
-            # Results since then may rest on that assumption, which proved wrong.
-            later = [self._results.popitem() for _ in range(len(self._results) - known)]
-            self._results.update(result for result in later if result[1])
-            self.spend(len(later))
-        self._results[pair] = findings
-        return findings
 
     @abstractmethod
     def differences(self, reader: _T, writer: _T) -> list[Finding]:

@@ -13,7 +13,7 @@ MAX_TOTAL_BYTES: Final = 4 << 20
 MAX_DEPTH: Final = 100
 """Nesting in a schema's text."""
 
-MAX_NAME_LENGTH: Final = 1000
+MAX_NAME_LENGTH: Final = 500
 """An Avro type's full name, or a JSON schema's URI. Nested definitions repeat it."""
 
 MAX_REFERENCES: Final = 500

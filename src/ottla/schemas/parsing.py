@@ -2,17 +2,7 @@
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import Final
-
 from ottla.schemas.model import ParsedSchema, SchemaType, Source
-from ottla.schemas.references import dependencies
-
-_MODULES: Final = {
-    SchemaType.AVRO: "ottla.schemas.avro.schema",
-    SchemaType.JSON: "ottla.schemas.json_schema.schema",
-    SchemaType.PROTOBUF: "ottla.schemas.protobuf.schema",
-}
 
 
 def parse(source: Source, *, registered: bool = False) -> ParsedSchema:
@@ -21,11 +11,14 @@ def parse(source: Source, *, registered: bool = False) -> ParsedSchema:
     Pass `registered` for a schema that a registry already holds. Other registries accept faults, such as invalid
     defaults, that do not prevent decoding or comparing.
     """
-    module = import_module(_MODULES[source.type])
-    parsed: ParsedSchema
-    if source.type == SchemaType.PROTOBUF:
-        dependencies(source)  # enforces the limits
-        parsed = module.parse(source)
-    else:
-        parsed = module.parse(source, registered=registered)
-    return parsed
+    if source.type == SchemaType.AVRO:
+        from ottla.schemas.avro import schema as avro
+
+        return avro.parse(source, registered=registered)
+    if source.type == SchemaType.JSON:
+        from ottla.schemas.json_schema import schema as json_schema
+
+        return json_schema.parse(source, registered=registered)
+    from ottla.schemas.protobuf import schema as protobuf
+
+    return protobuf.parse(source)

@@ -46,7 +46,11 @@ def frame_in_header(
     guid: str, payload: bytes, schema_type: SchemaType, *, is_key: bool = False
 ) -> tuple[bytes, tuple[str, bytes]]:
     """Return the key or value for the result of `ParsedSchema.encode`, and the header that names its schema."""
-    split = _message_indexes_end(payload) if schema_type == SchemaType.PROTOBUF else 0
+    split = 0
+    if schema_type == SchemaType.PROTOBUF:  # its message indexes travel with the GUID
+        from ottla.schemas.protobuf.indexes import read_indexes
+
+        split = len(payload) - len(read_indexes(payload)[1])
     return payload[split:], (KEY_HEADER if is_key else VALUE_HEADER, _GUID + UUID(guid).bytes + payload[:split])
 
 
@@ -71,13 +75,3 @@ def _split(data: bytes, rest: bytes) -> Framed | None:
     if data[:1] == _GUID and len(data) >= _GUID_END:
         return Framed(data[_GUID_END:] + rest, guid=str(UUID(bytes=data[1:_GUID_END])))
     return None
-
-
-def _message_indexes_end(payload: bytes) -> int:
-    """Protobuf's message indexes travel with the GUID. They are a count, which fits one byte, and that many varints."""
-    end = 1
-    for _ in range(payload[0] >> 1):
-        while payload[end] & 0x80:
-            end += 1
-        end += 1
-    return end

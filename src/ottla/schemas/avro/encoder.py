@@ -64,10 +64,7 @@ class Encoder:
         self._attempts: dict[tuple[Union, int], tuple[Any, bytes | Mismatch]] = {}
 
     def write(self, type_: Type, value: Any, form: Form, depth: int) -> None:
-        if form is Form.DEFAULT and depth:
-            self._allowance -= 1
-            if self._allowance < 0 or len(self.out) > MAX_VALUE_BYTES:
-                raise InvalidValue(f"defaults expand to more than {MAX_EXPANSION} values or {MAX_VALUE_BYTES} bytes")
+        self._spend(form, 1)
         if isinstance(type_, Union):
             self._union(type_, value, form, depth)
         elif not isinstance(type_, Record | Collection):
@@ -82,6 +79,13 @@ class Encoder:
             self._record(type_, value, form, depth + 1)
         else:
             self._collection(type_, value, form, depth + 1)
+
+    def _spend(self, form: Form, values: int) -> None:
+        """A default can use the defaults of other fields, and so grow exponentially."""
+        if form is Form.DEFAULT:
+            self._allowance -= values
+            if self._allowance < 0 or len(self.out) > MAX_VALUE_BYTES:
+                raise InvalidValue(f"defaults expand to more than {MAX_EXPANSION} values or {MAX_VALUE_BYTES} bytes")
 
     def _scalar(self, type_: Type, value: Any, form: Form) -> None:
         kind = type_.kind
@@ -104,7 +108,8 @@ class Encoder:
                 raise Mismatch(f"{shown(value)} is out of range for {kind}") from None
         elif isinstance(type_, Enum) and isinstance(value, str):
             if value not in type_.indexes:
-                raise Mismatch(f"expected one of {shortened(', '.join(type_.symbols[:50]))}, got {shown(value)}")
+                symbols = ", ".join(map(shortened, type_.symbols[:20]))
+                raise Mismatch(f"expected one of {shortened(symbols)}, got {shown(value)}")
             self._long(type_.indexes[value])
         elif kind in ("bytes", "fixed"):
             self._bytes(type_, value, form)
@@ -171,10 +176,10 @@ class Encoder:
             if isinstance(result, Mismatch):
                 raise result
             self.out += result
-            self._allowance -= len(result) if form is Form.DEFAULT else 0
+            self._spend(form, len(result))
             return
         candidates = _candidates(union, value, form)
-        self._allowance -= len(union.branches) // 8 if form is Form.DEFAULT else 0
+        self._spend(form, len(union.branches) // 8)
         remember = len(candidates) > 1 and isinstance(value, Mapping | list | tuple)
         start = len(self.out)
         closest: Mismatch | None = None
@@ -219,16 +224,23 @@ def _candidates(union: Union, value: Any, form: Form) -> list[tuple[int, Any]]:
     """Return the indexes of the branches to try in turn, each with the value to write."""
     branches = list(enumerate(union.branches))
     exact = _EXACT.get(type(value), ())
-    plain = [(index, value) for index, branch in branches if branch.kind in exact]
-    if not isinstance(value, dict | list | None):
-        plain += [(index, value) for index, branch in branches if branch.kind not in exact and branch.kind != "null"]
-    elif not exact:
-        plain = [(index, value) for index, _ in branches]
+    if type(value) in (dict, list, type(None)):
+        plain = [(index, value) for index, branch in branches if branch.kind in exact]
+    else:
+        ranked = sorted((_conversion(branch, exact), index) for index, branch in branches if branch.kind != "null")
+        plain = [(index, value) for _, index in ranked]
     if form is Form.JSON and isinstance(value, dict) and len(value) == 1:
         return plain + _named(branches, *next(iter(value.items())))
     if form is Form.PYTHON and isinstance(value, tuple) and len(value) == 2:
         return _named(branches, *value) + plain
     return plain
+
+
+def _conversion(branch: Type, exact: tuple[str, ...]) -> int:
+    """Rank a branch by how much it would change a value."""
+    if "logicalType" in branch.properties:
+        return 1
+    return 0 if branch.kind in exact else 3 if branch.kind == "float" else 2
 
 
 def _named(branches: list[tuple[int, Type]], name: Any, content: Any) -> list[tuple[int, Any]]:

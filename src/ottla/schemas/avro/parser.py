@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
-from ottla.schemas.avro.printer import print_type
+from ottla.schemas.avro.resolution import Resolution
 from ottla.schemas.avro.types import (
     NO_DEFAULT,
     PRIMITIVES,
@@ -20,8 +20,9 @@ from ottla.schemas.avro.types import (
     Type,
     Union,
 )
+from ottla.schemas.expansion import Expansion
 from ottla.schemas.json_text import load, shown
-from ottla.schemas.limits import MAX_DEPTH, MAX_EXPANSION, MAX_NAME_LENGTH
+from ottla.schemas.limits import MAX_NAME_LENGTH
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.paths import path_of
 
@@ -43,18 +44,23 @@ class Parser:
         self.names: dict[str, Named] = {}
         self.defined: dict[str, Named] = {}  # by the latest document
         self._replaced: list[Named] = []
-        self._sizes: dict[Record, int | None] = {}
+        self._used: set[Named] = set()
+        self._resolution = Resolution()
+        self._expansion = Expansion(_always_inside, "the record always contains itself; use a union with null")
         self._path: list[str] = []
         self._check_names = True
 
     def parse(self, text: str, *, check_names: bool) -> Type:
         """Return a document's type. Raises `InvalidSchema`."""
-        self.defined, self._replaced, self._check_names = {}, [], check_names
+        self.defined, self._replaced, self._used, self._check_names = {}, [], set(), check_names
         root = self._type(load(text, comments=True), "")
         for old in self._replaced:
             self._check_same(old, self.names[old.label])
         for named in self.defined.values():
-            self._smallest_value(named, 0)
+            try:
+                self._expansion.check(named)
+            except InvalidSchema as error:
+                raise InvalidSchema(f"{path_of([named.label])}: {error}") from None
         return root
 
     def _invalid(self, problem: str) -> InvalidSchema:
@@ -85,6 +91,7 @@ class Parser:
         found = self.names.get(_full_name(name, namespace)) or self.names.get(name)
         if found is None:
             raise self._invalid(f"unknown type {shown(name)}; define it before its use, or add a reference")
+        self._used.add(found)
         return found
 
     def _union(self, node: list[Any], namespace: str) -> Union:
@@ -160,7 +167,7 @@ class Parser:
 
     def _define(self, named: Named) -> None:
         label = named.label
-        if label in self.defined:
+        if label in self.defined or self.names.get(label) in self._used:
             raise self._invalid(f"the type {shown(label)} is defined twice; use its name the second time")
         if label in self.names:
             self._replaced.append(self.names[label])
@@ -168,26 +175,8 @@ class Parser:
 
     def _check_same(self, old: Named, new: Named) -> None:
         """Two documents may both spell out a type that they share."""
-        if len({print_type(each, self.names, normalize=True, define_root=True) for each in (old, new)}) > 1:
+        if self._resolution.run(old, new) or self._resolution.run(new, old):
             raise InvalidSchema(f"the type {shown(new.label)} differs from its definition in a reference")
-
-    def _smallest_value(self, type_: Type, depth: int) -> int:
-        """Count the values that every instance has. Records take no bytes, so a payload does not bound them."""
-        if isinstance(type_, Union) and len(type_.branches) == 1:
-            type_ = type_.branches[0]
-        if not isinstance(type_, Record):
-            return 1
-        if type_ not in self._sizes:
-            if depth > MAX_DEPTH:
-                raise InvalidSchema(f"records are nested more than {MAX_DEPTH} levels deep")
-            self._sizes[type_] = None
-            self._sizes[type_] = 1 + sum([self._smallest_value(each.type, depth + 1) for each in type_.fields.values()])
-        size = self._sizes[type_]
-        if size is None:
-            raise InvalidSchema(f"the record {shown(type_.label)} always contains itself; use a union with null")
-        if size > MAX_EXPANSION:
-            raise InvalidSchema(f"the record {shown(type_.label)} expands to more than {MAX_EXPANSION} fields")
-        return size
 
     def _required(self, node: dict[str, Any], key: str, kind: type, expected: str) -> Any:
         if key not in node:
@@ -214,6 +203,12 @@ class Parser:
         for name, count in Counter(names).items():
             if count > 1:
                 raise self._invalid(f"duplicate {what} {shown(name)}")
+
+
+def _always_inside(type_: Type) -> list[Type]:
+    if isinstance(type_, Record):
+        return [field.type for field in type_.fields.values()]
+    return type_.branches if isinstance(type_, Union) and len(type_.branches) == 1 else []
 
 
 def _full_name(name: str, namespace: str) -> str:

@@ -10,11 +10,9 @@ from ottla.schemas.avro.types import NO_DEFAULT, PRIMITIVES, Collection, Enum, F
 from ottla.schemas.json_text import dump
 
 
-def print_type(root: Type, referenced: Container[str], *, normalize: bool, define_root: bool = False) -> str:
+def print_type(root: Type, referenced: Container[str], *, normalize: bool) -> str:
     """Return the text of `root`, in which the `referenced` types appear only by name."""
-    printer = _Printer(referenced, normalize)
-    document = printer.definition(root, "") if define_root and isinstance(root, Named) else printer.type(root, "")
-    return dump(document, _java_double)
+    return dump(_Printer(referenced, normalize).type(root, ""), _java_double)
 
 
 class _Printer:
@@ -29,7 +27,7 @@ class _Printer:
         if isinstance(type_, Named):
             if type_.label in self._referenced or type_.label in self._printed:
                 return _relative(type_.label, namespace) if type_.namespace else type_.name
-            return self.definition(type_, namespace)
+            return self._definition(type_, namespace)
         node = {"type": type_.kind}
         if isinstance(type_, Collection):
             node["items" if type_.kind == "array" else "values"] = self.type(type_.element, namespace)
@@ -37,7 +35,7 @@ class _Printer:
             return type_.kind
         return node | self._ordered(type_.properties)
 
-    def definition(self, named: Named, namespace: str) -> dict[str, Any]:
+    def _definition(self, named: Named, namespace: str) -> dict[str, Any]:
         self._printed.add(named.label)
         is_error = isinstance(named, Record) and named.is_error
         node: dict[str, Any] = {"type": "error" if is_error else named.kind, "name": named.name}

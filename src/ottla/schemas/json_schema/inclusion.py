@@ -18,11 +18,14 @@ _TYPE_RULES: Final = ("TYPE_CHANGED", "TYPE_NARROWED")
 class Inclusion(Comparison[Schema]):
     """With `lenient`, an open object is taken to hold only the properties that it declares."""
 
-    def __init__(self, lenient: bool) -> None:
+    def __init__(self, *, lenient: bool) -> None:
         super().__init__()
         self._lenient = lenient
         self._parts = Parts(self.spend)
         self._last_match: dict[int, int] = {}
+
+    def compare(self, reader: Schema, writer: Schema, step: str | int | None = None) -> list[Finding]:
+        return super().compare(self._parts.simplest(reader), self._parts.simplest(writer), step)
 
     def differences(self, reader: Schema, writer: Schema) -> list[Finding]:
         demands, promises = self._parts.of(reader), self._parts.of(writer)
@@ -30,13 +33,11 @@ class Inclusion(Comparison[Schema]):
             return []
         if demands is None:
             return [Finding("SCHEMA_REMOVED", "the reader allows no value here")]
-        if len(demands) > 1 or demands[0] is not reader:
+        if len(demands) > 1:
             return [finding for demand in demands for finding in self.compare(demand, writer)]
         if len(promises) > 1:
             return self._any_promise(demands[0], writer)
         promise = promises[0] if promises else ANYTHING
-        if promise is not writer:
-            return self.compare(reader, promise)
         if _becomes_one_of(demands[0], promise):
             return [Finding("COMBINED_TYPE_CHANGED", "the reader has oneOf where the writer has none; use anyOf")]
         return self._single_parts(demands[0], promise)

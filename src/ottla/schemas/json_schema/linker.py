@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from ottla.schemas.expansion import Expansion
 from ottla.schemas.json_schema.documents import Documents, Place
 from ottla.schemas.json_schema.nodes import Node, Schema, canonical, in_place
 from ottla.schemas.json_schema.patterns import is_balanced
 from ottla.schemas.json_text import shown
-from ottla.schemas.limits import MAX_DEPTH, MAX_EXPANSION
 from ottla.schemas.model import InvalidSchema, Source
 from ottla.schemas.paths import path_of
 
@@ -93,16 +93,20 @@ class _Linker:
         self._nodes: dict[int, Node] = {}
         # A queue, because a chain of `$ref` can be longer than the stack is deep.
         self._queue: list[tuple[Node, Place, str]] = []
-        self._sizes: dict[int, int | None] = {}
 
     def link(self) -> Schema:
         root = self._schema(self._documents.main.root, "")
-        for step in (self._fill, self._check_expansion):
-            for node, place, path in self._queue:
-                try:
-                    step(node, place, path)
-                except InvalidSchema as error:
-                    raise InvalidSchema(f"{path_of([path])}: {error}") from None
+        for node, place, path in self._queue:
+            try:
+                self._fill(node, place, path)
+            except InvalidSchema as error:
+                raise InvalidSchema(f"{path_of([path])}: {error}") from None
+        expansion = Expansion(in_place, "a cycle of $ref leads back to the same value, not to a property or an item")
+        for node, _, path in self._queue:
+            try:
+                expansion.check(node)
+            except InvalidSchema as error:
+                raise InvalidSchema(f"{path_of([path])}: {error}") from None
         return root
 
     def _schema(self, place: Place, path: str) -> Schema:
@@ -153,26 +157,6 @@ class _Linker:
                 raise InvalidSchema(f'"{keyword}" must be {expected}, not {shown(value)}')
         return keywords
 
-    def _check_expansion(self, node: Node, place: Place, path: str) -> None:
-        self._expansion(node, 0)
-
-    def _expansion(self, schema: Schema, depth: int) -> int:
-        """Count the subschemas that one value is checked against. Recursion is only sound through a part of it."""
-        if isinstance(schema, bool):
-            return 1
-        key = id(schema)
-        if key not in self._sizes:
-            if depth > MAX_DEPTH:
-                raise InvalidSchema(f"$ref and combinations are nested more than {MAX_DEPTH} levels deep")
-            self._sizes[key] = None
-            self._sizes[key] = 1 + sum([self._expansion(each, depth + 1) for each in in_place(schema)])
-        size = self._sizes[key]
-        if size is None:
-            raise InvalidSchema("a cycle of $ref leads back to the same value, without a property or an item between")
-        if size > MAX_EXPANSION:
-            raise InvalidSchema(f"the schema expands to more than {MAX_EXPANSION} subschemas for one value")
-        return size
-
 
 def _modernized(keywords: dict[str, Any]) -> dict[str, Any]:
     """Rewrite the spellings of earlier drafts, and give `type` and `enum` the form that `Node` describes."""
@@ -187,10 +171,10 @@ def _modernized(keywords: dict[str, Any]) -> dict[str, Any]:
     for exclusive, inclusive in (("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")):
         if isinstance(keywords.get(exclusive), bool) and keywords.pop(exclusive) and inclusive in keywords:
             keywords[exclusive] = keywords.pop(inclusive)
-    additional = keywords.pop("additionalItems", True)
+    additional = keywords.pop("additionalItems", None)
     if isinstance(keywords.get("items"), list):
         keywords["prefixItems"] = keywords.pop("items")
-        if additional is not True:
+        if additional is not None:
             keywords["items"] = additional
     if dependencies := keywords.pop("dependencies", None):
         for keyword, belongs in (("dependentRequired", _is_names), ("dependentSchemas", _is_schema)):

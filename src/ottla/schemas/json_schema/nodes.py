@@ -25,8 +25,10 @@ class Node(dict[str, Any]):
 Schema: TypeAlias = Node | bool
 
 
-def in_place(node: Node) -> Iterator[Schema]:
+def in_place(node: Schema) -> Iterator[Schema]:
     """Yield the subschemas that apply to the same value as `node`."""
+    if isinstance(node, bool):
+        return
     for keyword in ("allOf", "anyOf", "oneOf"):
         yield from node.get(keyword, ())
     for keyword in ("not", "if", "then", "else"):

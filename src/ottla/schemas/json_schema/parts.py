@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from ottla.schemas.json_schema.bounds import type_of, written_types
-from ottla.schemas.json_schema.nodes import Node, Schema, in_place
+from ottla.schemas.json_schema.nodes import Node, Schema
 
 ANYTHING: Final = Node()
 
 _UNIONS: Final = ("anyOf", "oneOf")
 _NOT_PLAIN: Final = frozenset({"allOf", "default", *_UNIONS})
-_UNEVALUATED: Final = {"unevaluatedProperties": "additionalProperties", "unevaluatedItems": "items"}
+_EVALUATING: Final = frozenset(
+    {"additionalProperties", "patternProperties", "unevaluatedProperties", "dependentSchemas", "if", *_UNIONS}
+)
 
 
 class Parts:
@@ -32,50 +34,73 @@ class Parts:
             self._parts[id(schema)] = self._split(schema)
         return self._parts[id(schema)]
 
+    def simplest(self, schema: Schema) -> Schema:
+        """Return a schema's only part, if it has one. All references to a definition then give the same node."""
+        parts = self.of(schema)
+        return parts[0] if parts is not None and len(parts) == 1 else schema
+
+    def _part(self, keywords: dict[str, Any]) -> Node:
+        part = Node(keywords)
+        self._parts[id(part)] = [part]
+        return part
+
     def _split(self, node: Node) -> list[Node] | None:
-        plain = Node({keyword: value for keyword, value in node.items() if keyword not in _NOT_PLAIN})
-        if next(in_place(node), None) is None:
-            for keyword, simpler in _UNEVALUATED.items():
-                if keyword in plain and "contains" not in plain:
-                    plain.setdefault(simpler, plain.pop(keyword))
         members: list[Schema] = list(node.get("allOf", ()))
-        parts = [plain] if plain else []
+        parts: list[Node] = []
         for keyword in _UNIONS:
             if len(node.get(keyword, ())) == 1:
                 members += node[keyword]
             elif keyword in node:
-                parts.append(Node({keyword: node[keyword]}))
-        for part in parts:
-            self._parts[id(part)] = [part]
+                parts.append(self._part({keyword: node[keyword]}))
         for member in members:
             inner = self.of(member)
             if inner is None:
                 return None
             self._spend(1 + len(inner))
             parts += inner
+        if plain := {keyword: value for keyword, value in node.items() if keyword not in _NOT_PLAIN}:
+            parts.insert(0, self._part(self._without_unevaluated(plain, parts)))
         return list({id(part): part for part in parts}.values())
 
+    def _without_unevaluated(self, plain: dict[str, Any], others: list[Node]) -> dict[str, Any]:
+        """Rewrite unevaluatedProperties as additionalProperties, if the same properties are always evaluated."""
+        if "unevaluatedProperties" not in plain or "if" in plain or "dependentSchemas" in plain:
+            return plain
+        if any(not _EVALUATING.isdisjoint(part) for part in others):
+            return plain
+        plain["properties"] = self._properties(others) | plain.get("properties", {})
+        plain.setdefault("additionalProperties", plain.pop("unevaluatedProperties"))
+        return plain
+
+    def _properties(self, parts: list[Node]) -> dict[str, Schema]:
+        self._spend(sum(len(part.get("properties", ())) for part in parts) // 20)
+        return {name: each for part in parts for name, each in part.get("properties", {}).items()}
+
     def pooled(self, schema: Schema) -> list[Node]:
-        """Return a writer's parts, each open one with the type and the properties that the others give its values."""
+        """Return a writer's parts, each with the type and the properties that the others give its values."""
         if id(schema) not in self._pooled:
             parts = self.of(schema) or []
-            properties = {name: each for part in parts for name, each in part.get("properties", {}).items()}
-            shared = next(({"type": part["type"]} for part in parts if "type" in part), {})
+            properties = self._properties(parts)
+            typed = next(({"type": part["type"]} for part in parts if "type" in part), {})
             required = [name for part in parts for name in part.get("required", ())]
             self._spend(len(parts) * (len(properties) + len(required)) // 20)
-            self._pooled[id(schema)] = [
-                Node(shared | part, required=required, properties=properties | part.get("properties", {}))
-                if branches_of(part) is None and "additionalProperties" not in part and "patternProperties" not in part
-                else part
-                for part in parts
-            ]
+
+            def enriched(part: Node) -> Node:
+                keywords = typed | part | {"required": required}
+                if "additionalProperties" not in part and "patternProperties" not in part:
+                    keywords["properties"] = properties | part.get("properties", {})
+                return self._part(keywords)
+
+            self._pooled[id(schema)] = [enriched(part) if branches_of(part) is None else part for part in parts]
         return self._pooled[id(schema)]
 
     def by_type(self, part: Node) -> list[Node]:
         """Return a part as one alternative for each type of its values."""
         if id(part) not in self._by_type:
             self._spend(len(part.get("enum", ())) // 4)
-            alternatives = self._by_type[id(part)] = [Node(part, type=[kind]) for kind in sorted(written_types(part))]
+            alternatives = self._by_type[id(part)] = [
+                self._part(part | {"type": [kind]}) for kind in sorted(written_types(part))
+            ]
             for each in alternatives if "enum" in part else ():
                 each["enum"] = {text: value for text, value in part["enum"].items() if [type_of(value)] == each["type"]}
         return self._by_type[id(part)]

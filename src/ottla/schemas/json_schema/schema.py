@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from datetime import date, time
 from decimal import Decimal
-from typing import Any, Self
+from typing import Any, Final, Self
 from uuid import UUID
 
 from ottla.schemas.json_schema.inclusion import Inclusion
@@ -17,7 +17,7 @@ from ottla.schemas.json_text import Number, dump, is_deeper, refuse_constant, sh
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
 
-_TOO_DEEP = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
+_TOO_DEEP: Final = f"the value is nested more than {MAX_VALUE_DEPTH} levels deep"
 
 
 class JsonSchema(ParsedSchema):
@@ -29,7 +29,8 @@ class JsonSchema(ParsedSchema):
         return dump(self._document, lambda number: str(Decimal(number.text)), sort_keys=normalize)
 
     def incompatibilities(self, writer: Self, *, lenient: bool = False) -> list[Incompatibility]:
-        return Inclusion(lenient).run(self.root, writer.root)
+        strict = Inclusion(lenient=False).run(self.root, writer.root)
+        return Inclusion(lenient=True).run(self.root, writer.root) if strict and lenient else strict
 
     def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
         """JSON is readable without its schema, so it is not validated again."""

@@ -1,0 +1,164 @@
+import io
+import json
+import math
+import random
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from uuid import UUID
+
+import fastavro
+import pytest
+
+from ottla.schemas.model import InvalidValue
+from tests.schemas.builders import array, avro, record
+
+
+def logical(kind, name, **more):
+    return {"type": kind, "logicalType": name, **more}
+
+
+PRICE = logical("bytes", "decimal", precision=5, scale=2)
+MOMENT = logical("long", "timestamp-millis")
+SIZE = {"type": "enum", "name": "Size", "symbols": ["S", "L"]}
+ID = "00010203-0405-0607-0809-0a0b0c0d0e0f"
+
+# A type, a Python value and its JSON form.
+VALUES = [
+    ("null", None, None),
+    ("boolean", True, True),
+    ("int", -(2**31), -(2**31)),
+    ("long", 2**63 - 1, 2**63 - 1),
+    ("float", 0.10000000149011612, 0.1),
+    ("double", -math.inf, "-Infinity"),
+    ("string", "Müller 🦦", "Müller 🦦"),
+    ("bytes", b"\0\xff", "\0ÿ"),
+    (SIZE, "L", "L"),
+    ({"type": "fixed", "name": "Two", "size": 2}, b"ab", "ab"),
+    (array(["null", "int"]), [1, None], [1, None]),
+    ({"type": "map", "values": "bytes"}, {"k": b"v"}, {"k": "v"}),
+    (record("Node", next=["null", "Node"]), {"next": {"next": None}}, {"next": {"next": None}}),
+    (PRICE, Decimal("-1.29"), "-1.29"),
+    (logical("bytes", "decimal", precision=38, scale=9), Decimal("1E-9"), "0.000000001"),
+    (logical("fixed", "decimal", precision=38, size=16) | {"name": "D"}, Decimal("9" * 38), "9" * 38),
+    (logical("string", "uuid"), UUID(ID), ID),
+    (logical("int", "date"), date(1969, 12, 31), "1969-12-31"),
+    (logical("int", "time-millis"), time(1, 2, 3, 4000), "01:02:03.004"),
+    (logical("long", "time-micros"), time(23, 59, 59, 999999), "23:59:59.999999"),
+    (["null", MOMENT], datetime(1969, 1, 2, 3, 4, 5, 6000, UTC), "1969-01-02T03:04:05.006Z"),
+    (logical("long", "timestamp-micros"), datetime(2024, 1, 2, tzinfo=UTC), "2024-01-02T00:00:00.000000Z"),
+    (logical("long", "local-timestamp-millis"), datetime(2024, 1, 2), "2024-01-02T00:00:00.000"),
+    (logical("long", "unknown"), 5, 5),
+]
+
+
+@pytest.mark.parametrize(("document", "value", "readable"), VALUES)
+def test_values_are_encoded_as_another_library_does(document, value, readable):
+    expected = io.BytesIO()
+    fastavro.schemaless_writer(expected, document, value)
+    schema, payload = avro(document), expected.getvalue()
+    assert schema.encode(value) == schema.encode(readable, from_json=True) == payload
+    assert schema.decode(payload) == value
+    assert schema.decode(payload, as_json=True) == readable
+
+
+def test_corrupt_data_gives_json_or_an_invalid_value():
+    schema = avro(record(**{f"f{index}": each[0] for index, each in enumerate(VALUES)}))
+    payload = schema.encode({f"f{index}": each[1] for index, each in enumerate(VALUES)})
+    rng, refused = random.Random(0), 0
+    for position in list(range(len(payload))) * 3:
+        with pytest.raises(InvalidValue):
+            schema.decode(payload[:position])
+        corrupt = payload[:position] + rng.randbytes(1) + payload[position + 1 :]
+        try:
+            json.dumps(schema.decode(corrupt, as_json=True), allow_nan=False)
+        except InvalidValue:
+            refused += 1
+    assert 0 < refused < 3 * len(payload)
+
+
+@pytest.mark.parametrize(
+    ("document", "payload", "message"),
+    [
+        (record(a=array(record("S", b="string"))), b"\x04\0\x02\xff", r"a\[1\].b: the string is not valid UTF-8"),
+        (record(a=SIZE), b"\x04", "a: there is no enum symbol 2"),
+        (["null", "int"], b"\x01", "no union branch -1"),
+        ("string", b"\x01", "negative"),
+        ("boolean", b"\x02", "expected a boolean"),
+        ("int", b"\x80\x80\x80\x80\x10", "out of range"),
+        ("int", b"\0\0", "1 of 2 bytes are left over"),
+    ],
+)
+def test_undecodable_data_names_the_field(document, payload, message):
+    with pytest.raises(InvalidValue, match=message):
+        avro(document).decode(payload)
+
+
+def test_blocks_may_declare_their_size():
+    assert avro(array("int")).decode(b"\x03\x04\x02\x04\x02\x06\0") == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("document", "stored"),
+    [(MOMENT, 2**62), (logical("int", "time-millis"), -1), (logical("string", "uuid"), "none")],
+)
+def test_what_python_cannot_represent_stays_as_stored(document, stored):
+    assert avro(document).decode(avro(document).encode(stored)) == stored
+
+
+def test_a_uuid_may_be_fixed():
+    schema = avro(logical("fixed", "uuid", size=16) | {"name": "U"})
+    assert schema.encode(ID, from_json=True) == schema.encode(UUID(ID)) == bytes(range(16))
+    assert schema.decode(bytes(range(16)), as_json=True) == ID
+
+
+@pytest.mark.parametrize(
+    ("document", "spellings", "payload"),
+    [
+        (["null", "string"], ["a", {"string": "a"}], b"\x02\x02a"),
+        (["null", record("n.P", a="int")], [{"a": 1}, {"n.P": {"a": 1}}, {"P": {"a": 1}}], b"\x02\x02"),
+        (["int", "long"], [{"long": 1}], b"\x02\x02"),
+        (["double", "long"], [1], b"\x02\x02"),
+        ([logical("int", "date"), "long"], [1], b"\x02\x02"),
+        (["float", "double"], [0, 0.0], b"\x02" + bytes(8)),
+        (["bytes", "string"], ["a"], b"\x02\x02a"),
+        ([record("A", a="int"), record("B", b="int")], [{"b": 1}], b"\x02\x02"),
+        (PRICE, ["1.5", "1.500", 1.5, Decimal("1.5"), "\0\x96"], b"\x04\0\x96"),
+        (MOMENT, [1, "1970-01-01T01:00:00.001+01:00"], b"\x02"),
+        (record(a=("int", 1), b=["null", "int"], c=(PRICE, "1")), [{}], b"\x02\0\x021"),
+    ],
+)
+def test_json_may_be_plain_or_in_avros_encoding(document, spellings, payload):
+    assert [avro(document).encode(each, from_json=True) for each in spellings] == [payload] * len(spellings)
+
+
+def test_a_tuple_names_the_branch_of_a_python_value():
+    assert avro([record("A", a="int"), record("B", a="int")]).encode(("B", {"a": 1})) == b"\x02\x02"
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "message"),
+    [
+        ("int", "3", "a: expected int, got '3'"),
+        ("int", True, "a: expected int, got true"),
+        ("int", 2**31, "a: 2147483648 is out of range for int"),
+        ("float", 1e39, "out of range for float"),
+        ("string", "\ud800", "not valid Unicode"),
+        ("bytes", "€", "up to U.00FF"),
+        (["null", "int"], "x", "a: expected null or int, got 'x'"),
+        (["null", SIZE], "M", "a: expected one of S, L, got 'M'"),
+        (["null", array(record("S", b="int"))], [{"b": 1}, {"b": None}], r"a\[1\].b: expected int, got null"),
+        (["null", record("S", b="int")], {"b": "x"}, "a.b: expected int, got 'x'"),
+        (["null", record("S", b="int")], {"S": {"b": "x"}}, "a.b: expected int, got 'x'"),
+        (record("S", b="int"), {}, "a.b: the field is missing"),
+        (record("S"), {"typo": 1}, "a: the record S has no field 'typo'"),
+        (PRICE, "1.234", "does not fit a decimal of precision 5 and scale 2"),
+        (PRICE, "1e999999999", "does not fit"),
+        (PRICE, "1,50", "expected a decimal number"),
+        (PRICE, "NaN", "finite"),
+        (MOMENT, "2024-01-02 03:04", "needs a time zone"),
+        (logical("int", "date"), "01/02/2024", "ISO 8601"),
+    ],
+)
+def test_a_value_that_does_not_fit_names_the_field(field, value, message):
+    with pytest.raises(InvalidValue, match=message):
+        avro(record(a=field)).encode({"a": value}, from_json=True)
