@@ -19,7 +19,7 @@ from typing import Final
 
 from ottla.health import Problem
 from ottla.model import TopicPartition
-from ottla.storage.fs.files import File, FileSystem
+from ottla.storage.fs.files import File, FileSystem, is_out_of_space
 from ottla.storage.retries import Retries
 
 MARK: Final = "flush-failed"
@@ -74,6 +74,16 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
     filesystem.remove(mark)
     what = f"{len(affected)} segments from offset {flushed_offset} on"
     _log.warning("%s: rewrote %s after a failed flush", directory, what)
+
+
+def write_again(file: File, start: int, end: int) -> None:
+    """Write a range that reads correctly: after a failed sync, the page cache has it although the disk does not."""
+    try:
+        for position in range(start, end, _COPY_BYTES):
+            file.pwrite(file.pread(min(_COPY_BYTES, end - position), position), position)
+    except OSError as error:
+        if not is_out_of_space(error):  # a full copy-on-write file system must not prevent startup
+            raise
 
 
 def _copy(filesystem: FileSystem, path: str) -> None:

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.model import TopicPartition
-from ottla.storage.flush.failure_marker import mark_failed_flush
-from ottla.storage.fs.files import File, FileSystem, is_out_of_space
+from ottla.storage.flush.failure_marker import mark_failed_flush, write_again
+from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.file import NO_EPOCH, partition_paths, read_quorum_epoch, remove_journal, sync_deleted
 from ottla.storage.journal.layout import (
     FILE_NAME,
@@ -141,7 +141,7 @@ class _Replay:
             for extent in target.extents:
                 found = file.pread(len(extent.data), extent.position)
                 if found == extent.data:
-                    _write_again(file, found, extent.position)
+                    write_again(file, extent.position, extent.position + len(found))
                 elif extent.position > file.size() or self._has_other_records(target, extent, found):
                     self._problems.append(f"{target.path} does not continue at byte {extent.position}")
                     return
@@ -172,15 +172,6 @@ class _Replay:
                 if not isinstance(error, SyncNotStarted):
                     mark_failed_flush(self._filesystem, target.directory, target.base_offset)
                 raise
-
-
-def _write_again(file: File, data: bytes, position: int) -> None:
-    """Write bytes that read correctly: after a failed sync, the page cache has them although the disk does not."""
-    try:
-        file.pwrite(data, position)
-    except OSError as error:
-        if not is_out_of_space(error):  # a full copy-on-write file system must not prevent startup
-            raise
 
 
 def _merge_entries(frames: Sequence[Frame]) -> dict[tuple[bytes, int], list[_Extent]]:

@@ -3,8 +3,8 @@
 Writers maintain these invariants, and recovery restores them:
 
 * Segments are named after their base offset and do not overlap. The last one is active.
-* After a clean shutdown only the end of the last segment is read. Otherwise batches are validated from the recovery
-  point's segment on, or from a later resume point (see `resume_points`).
+* After a clean shutdown only the end of the last segment is read. Otherwise batches are validated from the segment
+  with the last flushed batch on, or from a later resume point (see `resume_points`).
 * Invalid bytes are a torn tail, which is truncated, only if the crash explains them (see `tail`).
   Anything else raises `CorruptLog` and leaves the segments as they are. docs/design/storage.md has the reasons.
 * Indexes are derived data, rebuilt if missing, truncated, corrupt or from another segment. The loss of a transaction
@@ -30,7 +30,7 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed
+from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_space
@@ -117,7 +117,7 @@ def bytes_to_validate(filesystem: FileSystem, directory: str, recovery_point: in
     names = filesystem.list(directory)
     for base_offset in reversed(file_offsets(names, LOG_SUFFIX)):
         size_bytes += filesystem.size(f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}")
-        if base_offset <= recovery_point and CORRUPT_MARKER not in names:
+        if base_offset < recovery_point and CORRUPT_MARKER not in names:
             break
     return size_bytes
 
@@ -179,7 +179,7 @@ class _Loader:
         first_checked = len(self._segments)
         if not point.is_clean:
             self._resume = self._find_resume_point(point)
-            first_checked = self._first_from(point.recovery_point if self._resume is None else self._resume.base_offset)
+            first_checked = self._first_from(self._resume.base_offset) if self._resume else self._first_unsynced(point)
         elif self._segments:
             self._find_end(self._segments[-1])
         self._rebuild_missing_indexes(self._segments[:first_checked])
@@ -236,7 +236,7 @@ class _Loader:
         if not point.uses_resume_points or RESUME_POINTS not in self._names:
             return None
         resume = read_resume_point(self._context.filesystem, self._directory)
-        unchecked = self._segments[self._first_from(point.recovery_point) :]
+        unchecked = self._segments[self._first_unsynced(point) :]
         return resume if resume is not None and any(map(resume.describes, unchecked)) else None
 
     def _new_resume_writer(self, point: LoadPoint) -> ResumeWriter:
@@ -389,12 +389,17 @@ class _Loader:
     def _first_offset(self) -> int:
         return self._segments[0].base_offset if self._segments else 0
 
-    def _first_from(self, recovery_point: int) -> int:
-        """Return the index of the segment that contains the recovery point."""
+    def _first_from(self, offset: int) -> int:
+        """Return the index of the segment that contains an offset."""
         slot = 0
-        while slot + 1 < len(self._segments) and self._segments[slot + 1].base_offset <= recovery_point:
+        while slot + 1 < len(self._segments) and self._segments[slot + 1].base_offset <= offset:
             slot += 1
         return slot
+
+    def _first_unsynced(self, point: LoadPoint) -> int:
+        """A segment that ends at the recovery point counts too: only the flush after its roll syncs its indexes."""
+        is_from_kafka = point.damage is Damage.ANY and MARK not in self._names  # Kafka syncs them with every flush
+        return self._first_from(point.recovery_point if is_from_kafka else point.recovery_point - 1)
 
     def _load_producers(self, producers: ProducerStates, slot: int) -> None:
         """Restore producer state up to the segment at `slot`, from a snapshot and the batches after it."""
@@ -470,9 +475,21 @@ class _Loader:
                 self._replace_snapshot(following)
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
+            if not is_on_disk and point.damage is Damage.NONE and self._context.syncs_appends:
+                self._write_unflushed_again(point.durable_offset)
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._write_epochs(self._epochs.store)
+
+    def _write_unflushed_again(self, durable_offset: int) -> None:
+        """The killed process may have had no time to record that its last fsync failed."""
+        resume = self._resume
+        for segment in self._segments[self._first_from(max(durable_offset, resume.base_offset if resume else 0)) :]:
+            if segment.next_offset > durable_offset:
+                start = segment.position_of(durable_offset) if durable_offset > segment.base_offset else 0
+                if resume is not None and resume.base_offset == segment.base_offset:
+                    start = max(start, resume.prefix.size_bytes)
+                write_again(segment.file.get(), start, segment.size_bytes)
 
     def _check_gap(self, segment: Segment, later: list[Segment]) -> None:
         """Keep `later` segments from deciding a transaction whose own marker was lost before them."""
