@@ -328,3 +328,11 @@ def test_topics_do_not_share_a_directory_on_a_case_insensitive_volume(data):
         manager.create(TopicPartition("T", 0), OTHER_ID, LogConfig())
     assert contents(data / "t-0") == before
     manager.close()
+
+
+def test_the_offsets_of_a_deleted_topic_are_not_reported_as_lost_by_its_successor(data, caplog):
+    (data / "t-0" / "partition.metadata").unlink()
+    (data / "t-0").rename(data / f"t-0.{'ab' * 16}-delete")
+    with serve(data):
+        (warning,) = warnings(caplog)
+    assert "creation was interrupted" in warning

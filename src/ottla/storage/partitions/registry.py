@@ -151,7 +151,11 @@ class PartitionRegistry:
         missing = [partition for partition in expected if not self._has_files(partition)]
         if not missing:
             return
-        ends = {one: end for directory in self.directories for one, end in read_recovery_points(directory).items()}
+        ends: dict[TopicPartition, int] = {}
+        for directory in self.directories:
+            deleted = {path.rpartition(".")[0] for path in directory.discarded()}  # a checkpoint may still list them
+            points = read_recovery_points(directory)
+            ends |= {one: end for one, end in points.items() if directory.partition_path(one) not in deleted}
         for partition in filter(ends.get, missing):
             message = (
                 f"the log of {partition} is missing and restarts empty; it had records up to offset {ends[partition]}. "
