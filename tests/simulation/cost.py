@@ -2,9 +2,11 @@
 
 import gc
 from collections import Counter, deque
+from contextlib import suppress
 from statistics import median_high
 from types import FunctionType, ModuleType
 
+from ottla.errors import UnknownMemberId
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.consumers import ClassicMember, ConsumerMember, Group, StreamsMember
 from tests.simulation.clients.producers import Producer, TransactionalProducer
@@ -43,7 +45,8 @@ async def new_group(world, auditor, partition):
     for member_class in (ClassicMember, ConsumerMember, StreamsMember):
         (member,) = Group(world, name + member_class.__name__, member_class, partition.topic.name, 1).members
         await member.find_coordinator(GROUP, name)
-        await member.heartbeat()
+        with suppress(UnknownMemberId):  # as in Kafka, expiry deletes an empty group even between a member's two joins
+            await member.heartbeat()
         await member.leave()
         member.kill()
 

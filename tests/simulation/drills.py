@@ -18,8 +18,8 @@ async def share_backlog(world, auditor):
     (worker,) = group.members
 
     async def join():
-        await worker.must(worker.step)
-        await group.check_liveness()
+        await worker.must(worker.step)  # once it has partitions, this also loads their state
+        require(worker.assigned_partitions() == topic.partitions, "unfair assignment", group.name, worker.assignment)
 
     await world.eventually(join)
     await auditor.check_writes(topic.partitions * 2 * count)

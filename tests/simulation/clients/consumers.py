@@ -193,7 +193,7 @@ class ClassicMember(Member):
         require(synced.assignment, "empty assignment", self.name)
         assigned = decode(ConsumerProtocolAssignment, 0, memoryview(synced.assignment)[2:]).assigned_partitions
         self.assignment = [index for topic in assigned for index in topic.partitions]
-        self.must_join = False
+        self.must_join = joined.skip_assignment  # a static leader cannot know if the topic grew while it was away
         return None
 
     def _encode(self, indexes):
