@@ -117,6 +117,7 @@ def test_a_uuid_may_be_fixed():
         (["null", "string"], ["a", {"string": "a"}], b"\x02\x02a"),
         (["null", record("n.P", a="int")], [{"a": 1}, {"n.P": {"a": 1}}, {"P": {"a": 1}}], b"\x02\x02"),
         (["int", "long"], [{"long": 1}], b"\x02\x02"),
+        (["null", "int"], [1, 1.0], b"\x02\x02"),
         (["double", "long"], [1], b"\x02\x02"),
         ([logical("int", "date"), "long"], [1], b"\x02\x02"),
         (["float", "double"], [0, 0.0], b"\x02" + bytes(8)),
@@ -140,6 +141,7 @@ def test_a_tuple_names_the_branch_of_a_python_value():
     [
         ("int", "3", "a: expected int, got '3'"),
         ("int", True, "a: expected int, got true"),
+        ("int", 1.5, "a: expected int, got 1.5"),
         ("int", 2**31, "a: 2147483648 is out of range for int"),
         ("float", 1e39, "out of range for float"),
         ("string", "\ud800", "not valid Unicode"),

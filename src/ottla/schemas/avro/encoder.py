@@ -89,6 +89,8 @@ class Encoder:
 
     def _scalar(self, type_: Type, value: Any, form: Form) -> None:
         kind = type_.kind
+        if form is Form.JSON and kind in _BITS and isinstance(value, float) and value % 1 == 0 and abs(value) < 2**53:
+            value = int(value)  # data frames export 3 as 3.0
         if kind == "string" and isinstance(value, str):
             self._string(value)
         elif kind == "null" and value is None:

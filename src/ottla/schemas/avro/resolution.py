@@ -39,7 +39,7 @@ class Resolution(Comparison[Type]):
         self.spend(len(reader.branches) // 20)
         closest: list[Finding] = []
         for branch in reader.branches:
-            if isinstance(writer, Named) and not (isinstance(branch, Named) and _answers_to(branch, writer)):
+            if isinstance(writer, Named) and not (isinstance(branch, Named) and self._answers_to(branch, writer)):
                 continue
             findings = self.compare(branch, writer)
             if not findings:
@@ -49,10 +49,13 @@ class Resolution(Comparison[Type]):
         return closest or [Finding("MISSING_UNION_BRANCH", f"the reader's union has no {_described(writer)}")]
 
     def _names(self, reader: Named, writer: Named) -> list[Finding]:
-        self.spend(len(reader.aliases) // 20)
-        if _answers_to(reader, writer):
+        if self._answers_to(reader, writer):
             return []
         return [Finding("NAME_MISMATCH", f"the reader's {_described(reader)} has no alias {shortened(writer.label)}")]
+
+    def _answers_to(self, reader: Named, writer: Named) -> bool:
+        self.spend(len(reader.aliases) // 20)
+        return reader.name == writer.name or writer.label in reader.aliases
 
     def _contents(self, reader: Named, writer: Named) -> list[Finding]:
         if isinstance(reader, Record) and isinstance(writer, Record):
@@ -80,10 +83,6 @@ class Resolution(Comparison[Type]):
                 message = "the writer lacks this field, and the reader has no default for it"
                 findings.append(Finding("READER_FIELD_MISSING_DEFAULT_VALUE", message, (name,)))
         return findings
-
-
-def _answers_to(reader: Named, writer: Named) -> bool:
-    return reader.name == writer.name or writer.label in reader.aliases
 
 
 def _described(type_: Type) -> str:

@@ -162,6 +162,7 @@ class Inclusion(Comparison[Schema]):
                 continue
             if not (self._lenient and self._parts.of(written_rest) == []):
                 yield from self.compare(schema, written_rest, f"/{pattern}/")
+            self.spend(len(writer.get("properties", ())) // 20)
             for name, declared in writer.get("properties", {}).items():
                 if name in reader.get("properties", ()) and matches(pattern, name, self.spend):
                     yield from self.compare(schema, declared, name)
