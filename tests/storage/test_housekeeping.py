@@ -54,14 +54,14 @@ def test_one_timer_serves_all_chores(tmp_path: Path) -> None:
     assert len(kept.timers) == 1
 
 
-def test_a_chore_that_meets_a_fault_ends_none_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As the first sweep does where no descriptor is left to read what sweeps."""
+def test_retention_that_cannot_start_is_reported_and_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its first pass imports a module, which fails without a free descriptor."""
     kept = keep(tmp_path, small_segments())
     fill(kept, 4)
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "ottla.storage.cleanup.retention", None)
-        with pytest.raises(ImportError):
-            kept.advance(30)
+        kept.advance(30)
+        assert [problem.kind for problem in kept.manager.health.problems()] == ["retention"]
     kept.advance(HOUR_MS / 1000 + 2)
     fill(kept, 1)
     kept.advance(1)
