@@ -32,6 +32,8 @@ NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
 NO_SEQUENCE: Final = -1
 
+FIRST_RESERVED_PRODUCER_ID: Final = 2**62
+"""No cluster issues the ids from here on, which the schema registry uses."""
 PRODUCER_ID_RANGE_BITS: Final = 40
 """A cluster issues producer ids that differ only in this many low bits, so a mirror can keep clear of its source's."""
 

@@ -22,11 +22,10 @@ from ottla.errors import (
     PolicyViolation,
 )
 from ottla.model import PRODUCER_ID_RANGE_BITS, IsolationLevel
+from ottla.protocol.mirror import FILLER_OFFSETS
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import empty_batch
 
-FILLER_OFFSETS: Final = 2**31 - 1
-"""The most offsets that one batch, and one segment, can span."""
 MAX_GAP: Final = 2**44
 """No checksum covers a base offset, and a corrupt one must not create millions of segments."""
 BATCHES_PER_STEP: Final = 16

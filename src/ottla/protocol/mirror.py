@@ -15,6 +15,8 @@ from ottla.protocol.schema import Message, Struct, UnknownTag, array, boolean, i
 VERSION: Final = 0
 PRODUCE_VERSION: Final = 13
 """The version of the Produce request, which identifies topics by id."""
+FILLER_OFFSETS: Final = 2**31 - 1
+"""The most offsets that an empty batch fills, which is as many as a segment can span."""
 _VERSION_BYTES: Final = 2
 
 M = TypeVar("M", bound=Message)

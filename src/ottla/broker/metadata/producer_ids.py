@@ -14,12 +14,10 @@ from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import ProducerIdsRecord
 from ottla.errors import InvalidRequest, UnknownServerError
-from ottla.model import PRODUCER_ID_RANGE_BITS
+from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS
 
 PRODUCER_IDS_PER_BLOCK: Final = 1_000
 _LAST_PRODUCER_ID: Final = 2**63 - 1
-_FIRST_RESERVED_ID: Final = 2**62
-"""The ids from here on belong to the schema registry."""
 
 
 class ProducerIdBlock(NamedTuple):
@@ -42,7 +40,7 @@ def decide_producer_id_block(view: MetadataView, *, broker_epoch: int) -> Decisi
 def decide_producer_id_range(view: MetadataView, above_id: int, *, broker_epoch: int) -> Decision[None]:
     """Move to the range after that of `above_id`, unless the cluster is there or further. Raises `InvalidRequest`."""
     first_id = ((above_id >> PRODUCER_ID_RANGE_BITS) + 1) << PRODUCER_ID_RANGE_BITS
-    if first_id >= _FIRST_RESERVED_ID:
+    if first_id >= FIRST_RESERVED_PRODUCER_ID:
         raise InvalidRequest(f"There is no range of producer ids above {above_id}.")
     record = ProducerIdsRecord(broker_id=view.node_id, broker_epoch=broker_epoch, next_producer_id=first_id)
     return Decision([record] if view.next_producer_id < first_id else [], None)

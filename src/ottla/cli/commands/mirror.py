@@ -1,0 +1,327 @@
+"""`ottla mirror`: copy another cluster with identical offsets, show the copy's progress, and make it writable."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
+from itertools import groupby
+from typing import Final
+
+import click
+
+from ottla.cli.commands.mirror_options import SourceOptions, selection_options, source_options, topic_options
+from ottla.cli.common.options import Amount, bootstrap_option, cluster_settings, examples, json_option
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    UNREACHABLE,
+    count_text,
+    print_json,
+    print_line,
+    print_table,
+    run,
+    say,
+    say_error,
+    warn,
+)
+from ottla.cli.common.progress import Progress, progress_bar
+from ottla.errors import KafkaError
+from ottla.mirror.copier import Copier, Summary
+from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some
+from ottla.mirror.preview import Preview, preview
+from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
+from ottla.mirror.side import Side
+from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
+from ottla.mirror.survey import Mirror, reach_source
+from ottla.model import TopicPartition
+
+LOST_SOURCE_SECONDS: Final = 5.0
+"""How long `status` and `promote --force` wait for a source that may be lost."""
+IDLE_SECONDS: Final = 30.0
+"""A running copier reports more often than this, once it has caught up."""
+
+
+@click.group()
+def mirror() -> None:
+    """Copy a Kafka or Ottla cluster into Ottla with identical offsets.
+
+    -b, -X, --config and --profile apply to the target. The source has options of its own.
+    """
+
+
+def _run(work: Awaitable[int]) -> None:
+    async def reporting() -> int:
+        try:
+            return await work
+        except MirrorError as error:
+            for reason in error.reasons if isinstance(error, Incomplete) else ():
+                say_error(reason)
+            say_error(str(error))
+            return UNREACHABLE if isinstance(error, SourceUnreachable) else FAILED
+
+    run(reporting())
+
+
+@mirror.command(
+    "run",
+    epilog=examples(
+        "ottla mirror run --source kafka:9092 --dry-run",
+        "ottla mirror run --source-profile production --topic 'orders*'",
+        "ottla mirror run --source primary:9092 --until end",
+    ),
+)
+@source_options
+@selection_options
+@click.option("--until", type=click.Choice(["end"]), help="Stop at the offsets that the source has now.")
+@click.option("--dry-run", is_flag=True, help="List what would be copied and what cannot be.")
+@click.option(
+    "--accept-compaction", is_flag=True, help="Continue compacted topics that may have missed tombstones and markers."
+)
+@json_option
+@bootstrap_option
+def run_mirror(
+    *,
+    source: SourceOptions,
+    selection: Selection,
+    until: str | None,
+    dry_run: bool,
+    accept_compaction: bool,
+    as_json: bool,
+    bootstrap: str,
+) -> None:
+    """Copy topics, their settings, group offsets, ACLs and quotas, and keep following the source.
+
+    The source is only read. The copies can be consumed, but refuse writes until `ottla mirror promote`. The command can
+    be stopped at any time, and continues where it was.
+    """
+    if source.address is None:
+        raise click.UsageError("give the source's address with --source, or in its profile or properties")
+
+    async def work() -> int:
+        async with aclosing(source.side()) as original, aclosing(Side(bootstrap, cluster_settings())) as target:
+            if dry_run:
+                _print_preview(await preview(original, target, selection), as_json=as_json)
+                return DONE
+            with _progress() as on_progress:
+                copier = Copier(
+                    original,
+                    target,
+                    selection,
+                    Messages(say, warn),
+                    stops_at_end=until is not None,
+                    accepts_compaction=accept_compaction,
+                    on_progress=on_progress,
+                )
+                summary = await copier.run()
+        for problem in summary.problems:
+            say_error(problem)
+        if as_json:
+            print_json({**summary._asdict(), "preview": None})
+        elif summary.is_promoted:
+            print_line("the target was promoted, so there is nothing left to copy")
+        else:
+            where = f"{count_text(summary.partitions, 'partition')} of {count_text(summary.topics, 'topic')}"
+            print_line(f"copied {count_text(summary.copied_bytes, 'byte')} to {where}")
+        return FAILED if summary.problems else DONE
+
+    _run(work())
+
+
+@contextmanager
+def _progress() -> Iterator[Callable[[int, int], None]]:
+    """Yield a function that takes the offsets copied and their total, and shows a bar on a terminal until they meet."""
+    bar: Progress | None = None
+    shown = 0
+
+    def show(done: int, total: int) -> None:
+        nonlocal bar, shown
+        if done >= total:
+            bars.close()
+        elif sys.stderr.isatty():
+            bar = bar or bars.enter_context(closing(progress_bar(total)))
+            bar.advance(done - shown)
+            shown = done
+
+    with ExitStack() as bars:
+        yield show
+
+
+def _print_preview(found: Preview, *, as_json: bool) -> None:
+    if as_json:
+        topics, omissions = [one._asdict() for one in found.topics], [one._asdict() for one in found.not_copied]
+        work = {**found._asdict(), "topics": topics, "not_copied": omissions}
+        print_json({**Summary(0, 0, 0, is_promoted=False, problems=[])._asdict(), "preview": work})
+        return
+    rows = [(one.topic, "create" if one.is_new else "continue", one.partitions, one.offsets) for one in found.topics]
+    print_table(["topic", "action", "partitions", "offsets to copy"], rows)
+    groups = count_text(len(found.groups), "group") + (f" ({some(found.groups)})" if found.groups else "")
+    print_line(f"also: offsets of {groups}, {count_text(found.acls, 'ACL')}, {count_text(found.quotas, 'quota')}")
+    if found.not_copied:
+        print_table(["not copied", "name", "reason"], found.not_copied)
+
+
+@mirror.command(epilog=examples("ottla mirror status", "ottla mirror status --topic orders --partitions"))
+@source_options
+@topic_options
+@click.option("--partitions", "by_partition", is_flag=True, help="Show each partition.")
+@json_option
+@bootstrap_option
+def status(*, source: SourceOptions, selection: Selection, by_partition: bool, as_json: bool, bootstrap: str) -> None:
+    """Show how far each mirror is behind its source. Exits with 1 if a partition has stopped.
+
+    By default the source is looked for where the last copier found it. If it does not respond, the lag is that of the
+    copier's last report.
+    """
+
+    async def work() -> int:
+        async with aclosing(Side(bootstrap, cluster_settings())) as target:
+            mirrors = await selected_mirrors(target, selection)
+            rows = await read_status(target, mirrors.values(), await _live_ends(source, mirrors))
+        if as_json:
+            print_json([row._asdict() for row in rows])
+        elif not rows:
+            say("there are no mirrors")
+        else:
+            _print_status(rows, by_partition=by_partition)
+        problems: dict[str, list[TopicPartition]] = {}
+        for row in rows:
+            if row.problem is not None:
+                problems.setdefault(row.problem, []).append(TopicPartition(row.topic, row.partition))
+        for problem, keys in problems.items():
+            say_error(f"{some(keys)}: {problem}")
+        if rows and all(row.lag_seconds is None or row.lag_seconds > IDLE_SECONDS for row in rows):
+            say("no copier has found these mirrors complete lately; is `ottla mirror run` running?")
+        return FAILED if problems else DONE
+
+    _run(work())
+
+
+async def _live_ends(options: SourceOptions, mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, int]:
+    try:
+        async with _source_of(options, mirrors) as source:
+            return {} if source is None else await asyncio.wait_for(source_ends(source, mirrors), LOST_SOURCE_SECONDS)
+    except (KafkaError, MirrorError, TimeoutError) as error:
+        say(f"the lag is that of the copier's last report: {str(error) or 'the source does not respond'}")
+        return {}
+
+
+@asynccontextmanager
+async def _source_of(options: SourceOptions, mirrors: Mapping[str, Mirror]) -> AsyncIterator[Side | None]:
+    """Yield the source that the options name, or else the marks. It is None without a mirror or an address."""
+    address = options.address or next((one.mark.address for one in mirrors.values()), None)
+    if not mirrors or not address:
+        yield None
+        return
+    async with aclosing(options.side(address)) as source:
+        yield source
+
+
+def _print_status(rows: Sequence[PartitionStatus], *, by_partition: bool) -> None:
+    if by_partition:
+        columns = ["topic", "partition", "state", "end offset", "source end offset", "lag", "lag seconds"]
+        print_table(columns, [(*row[:6], _seconds([row])) for row in rows])
+        return
+    table = []
+    for topic, group in groupby(rows, lambda row: row.topic):
+        partitions = list(group)
+        state = next((row.state for row in partitions if row.problem is not None), partitions[0].state)
+        lags = [row.lag for row in partitions if row.lag is not None]
+        table.append(
+            (topic, state, len(partitions), sum(lags) if len(lags) == len(partitions) else None, _seconds(partitions))
+        )
+    print_table(["topic", "state", "partitions", "lag", "lag seconds"], table)
+
+
+def _seconds(rows: Sequence[PartitionStatus]) -> str | None:
+    known = [row.lag_seconds for row in rows if row.lag_seconds is not None]
+    return f"{max(known):.1f}" if len(known) == len(rows) else None
+
+
+@mirror.command(epilog=examples("ottla mirror promote", "ottla mirror promote --force"))
+@source_options
+@selection_options
+@click.option("--force", is_flag=True, help="Promote a copy that is incomplete, or whose source is lost.")
+@click.option(
+    "--quiet-seconds",
+    type=Amount(3600),
+    default=QUIET_SECONDS,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long the source must receive no records.",
+)
+@json_option
+@bootstrap_option
+def promote(
+    *, source: SourceOptions, selection: Selection, force: bool, quiet_seconds: float, as_json: bool, bootstrap: str
+) -> None:
+    """Check that the copy is complete, copy the final group offsets, and make the mirrors writable.
+
+    Stop the source's producers and consumers first. By default the source is looked for where the last copier found it.
+    A promotion cannot be undone. If it is interrupted, run it again.
+    """
+
+    async def work() -> int:
+        async with aclosing(Side(bootstrap, cluster_settings())) as target:
+            mirrors = await selected_mirrors(target, selection)
+            result, lost = Promoted([], [], [], []), None
+            async with _source_of(source, mirrors) as original:
+                if mirrors:
+                    lost = await _why_lost(original, is_forced=force)
+                    promotion = Promotion(
+                        None if lost else original, target, selection, Messages(say, warn), is_forced=force
+                    )
+                    result = await promotion.run(mirrors, quiet_seconds)
+        problems = [*result.problems, *_possible_losses(result, lost)] if force else result.problems
+        for problem in problems:
+            (warn if force else say_error)(problem)
+        if as_json:
+            partitions, aborted = result.partitions, result.aborted_transactions
+            print_json(
+                {
+                    "topics": result.topics,
+                    "partitions": [one._asdict() for one in partitions],
+                    "aborted_transactions": [one._asdict() for one in aborted],
+                    "problems": problems,
+                }
+            )
+        elif not result.topics:
+            say("there are no mirrors, so there is nothing to promote")
+        for topic in () if as_json else result.topics:
+            print_line(f"{topic} promoted")
+        return FAILED if problems and not force else DONE
+
+    _run(work())
+
+
+async def _why_lost(source: Side | None, *, is_forced: bool) -> str | None:
+    """Return why the source cannot be used, or raise that unless the promotion is forced."""
+    try:
+        if source is None:
+            raise MirrorError("the source's address is unknown")
+        await asyncio.wait_for(reach_source(source), LOST_SOURCE_SECONDS if is_forced else None)
+    except (KafkaError, MirrorError, TimeoutError) as error:
+        if is_forced:
+            return str(error) or "the source does not respond"
+        kind = SourceUnreachable if isinstance(error, SourceUnreachable) else MirrorError
+        raise kind(f"{error}. Name it with --source or --source-profile, or use --force if it is lost") from None
+    return None
+
+
+def _possible_losses(result: Promoted, lost: str | None) -> list[str]:
+    losses = [
+        f"{row.topic}-{row.partition} lacks the source's offsets {row.end_offset} to {row.source_end_offset - 1}"
+        for row in result.partitions
+        if row.lag and row.source_end_offset is not None
+    ]
+    if lost is not None:
+        seconds = _seconds(result.partitions)
+        since = "since the copier last ran" if seconds is None else f"in the last {seconds} s"
+        losses.append(
+            f"{lost}; records that it received {since} may be missing, and groups may repeat what they read after "
+            "their last copied offsets"
+        )
+    if losses or result.aborted_transactions:
+        losses.append("a transaction that the source committed may be aborted or missing in some of its partitions")
+    return losses

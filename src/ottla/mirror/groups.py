@@ -1,0 +1,117 @@
+"""Copies the committed offsets of groups. While a topic is a mirror, the source's offsets are the valid ones."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from ottla.client.admin.groups import DEAD, SHARE, GroupListing
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.errors import GroupIdNotFound, KafkaError, UnknownMemberId
+from ottla.mirror.model import GROUPS, Messages, Selection, chunks, some
+from ottla.mirror.side import NO_RETRIES, Side
+from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
+
+GROUPS_AT_ONCE: Final = 50
+
+_Offsets = dict[TopicPartition, OffsetAndMetadata]
+
+
+def is_share_group(group: GroupListing) -> bool:
+    return SHARE in (group.group_type.lower(), group.protocol_type)
+
+
+def has_members(group: GroupListing) -> bool:
+    return group.state not in ("Empty", DEAD, "")
+
+
+class GroupCopier:
+    """Keeps each group's coordinators between passes."""
+
+    def __init__(self, source: Side, target: Side, selection: Selection, messages: Messages) -> None:
+        self._source = source
+        self._target = target
+        self._selection = selection
+        self._messages = messages
+        self._links: dict[str, tuple[CoordinatorLink, CoordinatorLink]] = {}
+        self.active: list[str] = []
+        """The groups of the last pass that had members on the source."""
+
+    async def copy(self, partitions: Mapping[TopicPartition, TopicId], *, is_final: bool = False) -> list[str]:
+        """Copy the offsets in these partitions, and describe the failures.
+
+        The pass of a promotion `is_final`: it waits for pending transactional commits and for leaders, and also writes
+        to mirrors that no longer accept copies.
+        """
+        if GROUPS in self._selection.skipped or not partitions:
+            return []
+        listed = await self._source.admin.groups.list_groups()
+        groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
+        self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
+        self.active = []
+        failures: dict[str, KafkaError] = {}
+        for chunk in chunks(groups, GROUPS_AT_ONCE):
+            found = await asyncio.gather(*(self._read(one.group_id, partitions, is_final) for one in chunk))
+            wanted = {}
+            for group, offsets in zip(chunk, found, strict=True):
+                if isinstance(offsets, KafkaError):
+                    failures[group.group_id] = offsets
+                elif offsets:
+                    wanted[group.group_id] = offsets
+                    self.active += [group.group_id] if has_members(group) else []
+            ends = await self._ends({key: partitions[key] for one in wanted.values() for key in one}, is_final)
+            errors = await asyncio.gather(*(self._write(name, offsets, ends) for name, offsets in wanted.items()))
+            failures |= {name: error for name, error in zip(wanted, errors, strict=True) if error is not None}
+        return [f"the offsets of group {name} were not copied: {error}" for name, error in failures.items()]
+
+    def _link(self, group_id: str) -> tuple[CoordinatorLink, CoordinatorLink]:
+        return CoordinatorLink(self._source.cluster, group_id), CoordinatorLink(self._target.cluster, group_id)
+
+    async def _read(
+        self, group_id: str, partitions: Mapping[TopicPartition, TopicId], is_final: bool
+    ) -> _Offsets | KafkaError:
+        try:
+            offsets = await fetch_committed(self._links[group_id][0], None, require_stable=is_final)
+        except GroupIdNotFound:
+            return {}
+        except KafkaError as error:
+            return error
+        return {key: offset for key, offset in offsets.items() if key in partitions}
+
+    async def _ends(self, partitions: Mapping[TopicPartition, TopicId], is_final: bool) -> dict[TopicPartition, int]:
+        """Read last, so that a copier commits nothing that it read before a promotion began."""
+        ends = {}
+        for key, state in (await self._target.describe(partitions, None if is_final else NO_RETRIES)).items():
+            if isinstance(state, KafkaError):
+                if is_final:
+                    raise state
+            elif state.is_copying or (is_final and state.is_mirror):
+                ends[key] = state.high_watermark
+        return ends
+
+    async def _write(self, group_id: str, offsets: _Offsets, ends: Mapping[TopicPartition, int]) -> KafkaError | None:
+        # Java's consumer hangs on a leader epoch that the target has not reached.
+        capped = {
+            key: OffsetAndMetadata(min(one.offset, ends[key]), NO_LEADER_EPOCH, one.metadata)
+            for key, one in offsets.items()
+            if key in ends
+        }
+        link = self._links[group_id][1]
+        try:
+            current = await fetch_committed(link, None, require_stable=False)
+            changed = {key: one for key, one in capped.items() if current.get(key) != one}
+            for error in filter(None, (await commit_offsets(link, changed)).values()):
+                raise error
+        except UnknownMemberId:
+            self._messages.warn(f"group {group_id} has members on the target, so it keeps its offsets there")
+        except KafkaError as error:
+            return error
+        else:
+            if rewound := [key for key, one in changed.items() if key in current and current[key].offset > one.offset]:
+                self._messages.warn(
+                    f"group {group_id} was further on the target than on the source, and now has the source's offsets "
+                    f"in {some(sorted({key.topic for key in rewound}))}; if it has moved, use --exclude-group"
+                )
+        return None

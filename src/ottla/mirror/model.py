@@ -1,0 +1,91 @@
+"""What the mirror's commands share: the selection, the error, and messages for the operator."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Final, TypeVar
+
+GROUPS: Final = "groups"
+ACLS: Final = "acls"
+QUOTAS: Final = "quotas"
+
+REPEAT_SECONDS: Final = 300
+"""How long a warning is not repeated."""
+NAMES_SHOWN: Final = 5
+
+T = TypeVar("T")
+
+
+class MirrorError(Exception):
+    """A command cannot continue. The message tells the operator what to do."""
+
+
+class SourceUnreachable(MirrorError):
+    """No broker of the source responds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """What to copy. Names may contain the wildcards `*` and `?`.
+
+    Attributes:
+        topics: The topics; all if empty.
+        excluded_topics: Topics to leave out.
+        excluded_groups: Groups whose offsets are left out.
+        skipped: Any of `GROUPS`, `ACLS` and `QUOTAS`, to leave out altogether.
+    """
+
+    topics: Sequence[str] = ()
+    excluded_topics: Sequence[str] = ()
+    excluded_groups: Sequence[str] = ()
+    skipped: Collection[str] = ()
+
+    def has_topic(self, name: str) -> bool:
+        return (not self.topics or _matches(name, self.topics)) and not _matches(name, self.excluded_topics)
+
+    def has_group(self, group_id: str) -> bool:
+        return GROUPS not in self.skipped and not _matches(group_id, self.excluded_groups)
+
+    def missing_topics(self, existing: Collection[str]) -> list[str]:
+        """Return the topics that are named without a wildcard and do not exist."""
+        return [name for name in self.topics if name not in existing and not set(name) & set("*?[")]
+
+
+def _matches(name: str, patterns: Iterable[str]) -> bool:
+    return any(name == pattern or fnmatchcase(name, pattern) for pattern in patterns)
+
+
+class Messages:
+    """Passes messages to the operator. Retries would repeat a warning, so each is held back for a while."""
+
+    def __init__(self, inform: Callable[[str], None], warn: Callable[[str], None]) -> None:
+        self.inform = inform
+        self._warn = warn
+        self._warned_at: dict[str, float] = {}
+
+    def warn(self, text: str) -> None:
+        now = time.monotonic()
+        if now - self._warned_at.get(text, -REPEAT_SECONDS - 1.0) > REPEAT_SECONDS:
+            while self._warned_at and now - next(iter(self._warned_at.values())) > REPEAT_SECONDS:
+                del self._warned_at[next(iter(self._warned_at))]
+            self._warned_at[text] = now
+            self._warn(text)
+
+
+def some(names: Iterable[object]) -> str:
+    """Return the first few names, and how many others there are."""
+    texts = [str(name) for name in names]
+    others = len(texts) - NAMES_SHOWN
+    return ", ".join(texts[:NAMES_SHOWN]) + (f" and {others:,} more" if others > 0 else "")
+
+
+def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    """Split a list, so that no request or response grows with the cluster."""
+    return (items[start : start + size] for start in range(0, len(items), size))
+
+
+def wall_ms() -> int:
+    return time.time_ns() // 1_000_000

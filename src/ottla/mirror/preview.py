@@ -1,0 +1,120 @@
+"""The dry run of `ottla mirror run`: what would be copied, and what cannot be. It changes neither cluster."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from ottla.errors import KafkaError, SecurityDisabled, UnsupportedVersion
+from ottla.mirror.access import read_acls, read_quotas
+from ottla.mirror.groups import is_share_group
+from ottla.mirror.model import Selection, chunks
+from ottla.mirror.producer_ids import check_producers, highest_id
+from ottla.mirror.settings import left_out
+from ottla.mirror.side import TOPICS_PER_REQUEST, Side
+from ottla.mirror.survey import Survey, check_selection, check_target, take_survey
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+
+
+class PlannedTopic(NamedTuple):
+    """`offsets` is how many remain to be copied, or None if a leader did not respond."""
+
+    topic: str
+    is_new: bool
+    partitions: int
+    offsets: int | None
+
+
+class Omission(NamedTuple):
+    """Something of the source that the mirror does not copy."""
+
+    kind: str
+    name: str
+    reason: str
+
+
+class Preview(NamedTuple):
+    topics: list[PlannedTopic]
+    groups: list[str]
+    acls: int
+    quotas: int
+    not_copied: list[Omission]
+
+
+async def preview(source: Side, target: Side, selection: Selection) -> Preview:
+    """Make the checks of a run and list its work. Raises as `Copier.run`."""
+    await check_target(target)
+    survey = await take_survey(source, target, selection)
+    check_selection(survey, selection)
+    survey.check_not_promoted()
+    if survey.new:
+        await check_producers(target, await highest_id(source))
+    omissions = [Omission("topic", name, problem) for name, problem in survey.problems.items()]
+    omissions += [Omission("topic", name, "on the target it is not a mirror") for name in survey.conflicts]
+    for chunk in chunks(list(survey.originals), TOPICS_PER_REQUEST):
+        for name, settings in (await source.topic_settings(chunk)).items():
+            for setting in () if isinstance(settings, KafkaError) else left_out(settings):
+                omissions.append(Omission("setting", f"{name}: {setting}", "it does not apply to Ottla"))
+    groups = [one for one in await source.admin.groups.list_groups() if selection.has_group(one.group_id)]
+    omissions += [
+        Omission("share group", one.group_id, "set its start offsets on the target before it consumes")
+        for one in groups
+        if is_share_group(one)
+    ]
+    acls, quotas = await _count_access(source, target, selection, omissions)
+    omissions += await _secrets_and_transactions(source)
+    copied_groups = [one.group_id for one in groups if not is_share_group(one)]
+    return Preview(await _planned_topics(source, target, survey), copied_groups, acls, quotas, omissions)
+
+
+async def _planned_topics(source: Side, target: Side, survey: Survey) -> list[PlannedTopic]:
+    keys = {
+        name: [TopicPartition(name, one.partition) for one in original.topic.partitions]
+        for name, original in survey.originals.items()
+    }
+    everything = [key for partitions in keys.values() for key in partitions]
+    starts = await source.offsets(everything, EARLIEST_TIMESTAMP)
+    ends = await source.offsets(everything, LATEST_TIMESTAMP)
+    copied = await target.offsets([key for one in survey.mirrors.values() for key in one.partitions], LATEST_TIMESTAMP)
+    planned = []
+    for name, partitions in keys.items():
+        offsets: int | None = 0
+        for key in partitions:
+            start, end, done = starts[key], ends[key], copied.get(key, 0)
+            if offsets is None or not (isinstance(start, int) and isinstance(end, int) and isinstance(done, int)):
+                offsets = None
+            else:
+                offsets += max(end - max(start, done), 0)
+        planned.append(PlannedTopic(name, name not in survey.mirrors, len(partitions), offsets))
+    return planned
+
+
+async def _count_access(source: Side, target: Side, selection: Selection, omissions: list[Omission]) -> tuple[int, int]:
+    acls = quotas = 0
+    try:
+        if found := await read_acls(source, selection):
+            await target.admin.acls.describe()
+        acls = len(found)
+    except SecurityDisabled:
+        omissions.append(Omission("ACLs", "all", "the target has no authorizer"))
+    except KafkaError as error:
+        omissions.append(Omission("ACLs", "all", str(error)))
+    try:
+        quotas = len(await read_quotas(source, selection))
+    except KafkaError as error:
+        omissions.append(Omission("quotas", "all", str(error)))
+    return acls, quotas
+
+
+async def _secrets_and_transactions(source: Side) -> list[Omission]:
+    omissions = []
+    try:
+        with suppress(UnsupportedVersion):
+            for user in await source.admin.users.scram_credentials():
+                omissions.append(Omission("SCRAM user", user, "its secret cannot be read; see `ottla users create`"))
+    except KafkaError as error:
+        omissions.append(Omission("SCRAM user", "all", f"they cannot be listed: {error}"))
+    with suppress(KafkaError):
+        for one in await source.admin.transactions.list_transactions():
+            omissions.append(Omission("transactional id", one.transactional_id, "its producer must restart"))
+    return omissions

@@ -1,0 +1,65 @@
+"""Keeps the producer ids of the target apart from those of the source.
+
+A partition identifies a producer by its id alone. With an id from the copy, a new producer's records would be dropped
+as duplicates, and its markers would decide the source's transactions.
+"""
+
+from __future__ import annotations
+
+from ottla.errors import KafkaError
+from ottla.mirror.model import Messages, MirrorError, chunks, some
+from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
+from ottla.mirror.survey import read_mirrors
+from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS, TopicPartition
+
+
+class TargetInUse(MirrorError):
+    """Producers of the target hold ids that the source uses too."""
+
+
+async def highest_id(source: Side) -> int:
+    """Return an id from the source's range. Kafka counts from 0; the target refuses a batch that shows otherwise."""
+    return await source.next_producer_id() or 0
+
+
+async def check_producers(target: Side, source_id: int) -> int | None:
+    """Return the target's next id if it must be raised above `source_id`. Raises `TargetInUse` if that is too late."""
+    next_id = await target.next_producer_id() or 0
+    if next_id >> PRODUCER_ID_RANGE_BITS > source_id >> PRODUCER_ID_RANGE_BITS:
+        return None
+    if _has_issued_ids(next_id) and (users := await _users_of_ids(target)):
+        raise TargetInUse(
+            f"the target has producers of its own ({some(users)}), whose ids may equal the source's, which would lose "
+            "records after a promotion; mirror into a new Ottla"
+        )
+    return next_id
+
+
+async def separate_producer_ids(target: Side, source_id: int, messages: Messages) -> None:
+    """Make the target issue ids above the range of `source_id`. Raises `TargetInUse`."""
+    next_id = await check_producers(target, source_id)
+    if next_id is not None:
+        await target.raise_producer_ids(source_id)
+        if _has_issued_ids(next_id):  # `ottla ready` takes one too
+            messages.warn("if a producer is already connected to the target, restart it before the promotion")
+
+
+def _has_issued_ids(next_id: int) -> bool:
+    return next_id % (1 << PRODUCER_ID_RANGE_BITS) > 0
+
+
+async def _users_of_ids(target: Side) -> list[str]:
+    users = {f"transactional id {one.transactional_id}" for one in await target.admin.transactions.list_transactions()}
+    topics, mirrors = await read_mirrors(target)
+    partitions = [
+        TopicPartition(name, one.partition)
+        for name in topics.keys() - mirrors.keys()
+        for one in topics[name].partitions
+    ]
+    for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
+        for key, producers in (await target.admin.replicas.producers(chunk)).items():
+            if isinstance(producers, KafkaError):
+                raise producers
+            if any(one.producer_id < FIRST_RESERVED_PRODUCER_ID for one in producers):
+                users.add(f"topic {key.topic}")
+    return sorted(users)

@@ -1,0 +1,260 @@
+"""`ottla mirror promote`: makes mirrors writable. Each step can be repeated, so the command can be killed.
+
+1. Check that the source is quiet and the copy complete.
+2. Mark the mirrors as promoting, which refuses further copies.
+3. Copy the final group offsets.
+4. Abort the open transactions.
+5. Remove the marks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from ottla.config.mirror_mark import COPYING, PROMOTING
+from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
+from ottla.mirror.access import AccessCopier
+from ottla.mirror.groups import GroupCopier
+from ottla.mirror.model import Messages, MirrorError, Selection, chunks, some
+from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, Pair, ResumePoint, Stop, find_resume_points
+from ottla.mirror.settings import copy_settings, failures_of
+from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
+from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
+from ottla.mirror.survey import Mirror, Survey, take_survey
+from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
+from ottla.protocol.mirror import PartitionState
+
+QUIET_SECONDS: Final = 2.0
+"""How long the source must receive no record."""
+CHECK_ATTEMPTS: Final = 5
+RETRY_SECONDS: Final = 0.2
+
+
+class AbortedTransaction(NamedTuple):
+    topic: str
+    partition: int
+    producer_id: int
+    start_offset: int
+
+
+class Promoted(NamedTuple):
+    """The result. `problems` and `partitions` say what a forced promotion may have lost."""
+
+    topics: list[str]
+    partitions: list[PartitionStatus]
+    aborted_transactions: list[AbortedTransaction]
+    problems: list[str]
+
+
+class Incomplete(MirrorError):
+    """The copy is not ready for a promotion. `reasons` has a line for each cause."""
+
+    def __init__(self, reasons: list[str]) -> None:
+        super().__init__("the mirrors are still read-only; correct this and try again, or accept the loss with --force")
+        self.reasons = reasons
+
+
+class Promotion:
+    """One promotion of the selected mirrors. `source` is None if it is lost, which needs `is_forced`."""
+
+    def __init__(
+        self, source: Side | None, target: Side, selection: Selection, messages: Messages, *, is_forced: bool
+    ) -> None:
+        self._source = source
+        self._target = target
+        self._selection = selection
+        self._messages = messages
+        self._is_forced = is_forced
+        self._problems: list[str] = []
+        self._same_history: dict[TopicPartition, TopicId] = {}
+        """The partitions whose offsets mean the same in both clusters."""
+
+    async def run(self, mirrors: Mapping[str, Mirror], quiet_seconds: float = QUIET_SECONDS) -> Promoted:
+        """Promote the mirrors. Raises `Incomplete` unless it is forced, `MirrorError` or `KafkaError`."""
+        source = self._source
+        if source is not None:
+            source = await self._check_or_abandon(source, quiet_seconds)
+        mirrors = await self._refuse_copies(set(mirrors))
+        partitions = {key: topic_id for mirror in mirrors.values() for key, topic_id in mirror.partitions.items()}
+        await self._wait_for_leaders(partitions, lambda one: not one.is_copying and one.high_watermark == one.log_end)
+        ends = {} if source is None else await self._finish_with_source(source, mirrors)
+        status = await read_status(self._target, mirrors.values(), ends)
+        if source is not None and not self._is_forced and (late := [row for row in status if row.lag]):
+            names = some(TopicPartition(row.topic, row.partition) for row in late)
+            self._problems.append(f"the source received records during the promotion, which were not copied: {names}")
+        aborted = await self._abort_transactions(list(partitions))
+        await self._remove_marks(mirrors)
+        await self._wait_for_leaders(partitions, lambda one: not one.is_mirror)
+        return Promoted(list(mirrors), status, aborted, list(dict.fromkeys(self._problems)))
+
+    def _require_none(self, problems: list[str]) -> None:
+        if problems and not self._is_forced:
+            raise Incomplete(problems)
+        self._problems += problems
+
+    # ---- 1. the check
+
+    async def _check_or_abandon(self, source: Side, quiet_seconds: float) -> Side | None:
+        try:
+            await self._check(source, quiet_seconds)
+        except (KafkaError, MirrorError) as error:
+            if not self._is_forced:
+                raise
+            self._problems.append(f"the copy was not compared with the source: {error}")
+            return None
+        return source
+
+    async def _check(self, source: Side, quiet_seconds: float) -> None:
+        survey = await take_survey(source, self._target, self._selection)
+        before = await source_ends(source, survey.copying)
+        if before and not self._is_forced:
+            await asyncio.sleep(quiet_seconds)
+        problems = [f"{name}: {survey.problems[name]}" for name in survey.copying if name in survey.problems]
+        problems += await self._compare(source, survey, before)
+        if survey.copying and (absent := [one.topic.name for one in survey.new]):
+            self._messages.warn(f"the source has topics that are not mirrored: {some(absent)}")
+        self._require_none(problems)
+        if topics := [name for name in survey.copying if name in survey.originals]:
+            access = AccessCopier(source, self._target, self._selection)
+            groups = GroupCopier(source, self._target, self._selection, self._messages)
+            settings = await copy_settings(source, self._target, topics)
+            self._require_none(failures_of(settings) + await access.copy() + await groups.copy(self._same_history))
+            if access.extra_acls:
+                principals = some(sorted({acl.principal for acl in access.extra_acls}))
+                self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
+
+    async def _compare(self, source: Side, survey: Survey, before: Mapping[TopicPartition, int]) -> list[str]:
+        """Describe how the mirrors differ from their originals."""
+        found: dict[str, list[object]] = {}
+        pairs = []
+        for name, mirror in survey.mirrors.items():
+            if (original := survey.originals.get(name)) is None:
+                continue
+            if mirror.mark.state == PROMOTING:  # it was checked, and may have markers of its own by now
+                self._same_history |= {
+                    key: topic_id
+                    for key, topic_id in mirror.partitions.items()
+                    if key.partition not in mirror.mark.diverged
+                }
+                continue
+            if len(original.topic.partitions) > len(mirror.topic.partitions):
+                found.setdefault("the source has more partitions; run `ottla mirror run`", []).append(name)
+            is_compacted = original.delete_retention_ms is not None
+            pairs += [Pair(key, original.topic.topic_id, one, is_compacted) for key, one in mirror.partitions.items()]
+        points = await self._resume_points(source, pairs)
+        stable = await source.admin.list_offsets(dict.fromkeys(points, LATEST_TIMESTAMP), IsolationLevel.READ_COMMITTED)
+        for pair in pairs:
+            key, point = pair.key, points[pair.key]
+            if key.partition in survey.mirrors[key.topic].mark.diverged:
+                point = DIVERGED
+            if isinstance(point, ResumePoint) or (isinstance(point, Stop) and not point.has_diverged):
+                self._same_history[key] = pair.target_id
+            last_stable = stable[key]
+            stable_offset = last_stable if isinstance(last_stable, KafkaError) else last_stable.offset
+            if reason := _why_incomplete(point, before.get(key), stable_offset):
+                found.setdefault(reason, []).append(key)
+        return [f"{some(names)}: {reason}" for reason, names in found.items()]
+
+    async def _resume_points(
+        self, source: Side, pairs: list[Pair]
+    ) -> dict[TopicPartition, ResumePoint | Stop | KafkaError]:
+        points: dict[TopicPartition, ResumePoint | Stop | KafkaError] = {}
+        for attempt in range(1 if self._is_forced else CHECK_ATTEMPTS):
+            if attempt:
+                await asyncio.sleep(RETRY_SECONDS)
+                await source.refresh()
+                await self._target.refresh()
+            for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
+                points |= await find_resume_points(source, self._target, chunk)
+            if not (pairs := [pair for pair in pairs if isinstance(points[pair.key], KafkaError)]):
+                break
+        return points
+
+    # ---- 2. to 5.
+
+    async def _refuse_copies(self, names: set[str]) -> dict[str, Mirror]:
+        """Return the mirrors with their new marks. A running copier may change a mark first."""
+        conflicts = 0
+        while True:
+            current = await selected_mirrors(self._target, self._selection)
+            mirrors = {name: mirror for name, mirror in current.items() if name in names}
+            copying = [mirror for mirror in mirrors.values() if mirror.mark.state == COPYING]
+            if not copying:
+                return mirrors
+            try:
+                await self._target.change_mirrors([one.change(one.mark._replace(state=PROMOTING)) for one in copying])
+            except InvalidUpdateVersion:
+                conflicts += 1
+                if conflicts == CHECK_ATTEMPTS:
+                    raise
+
+    async def _remove_marks(self, mirrors: Mapping[str, Mirror]) -> None:
+        await self._target.change_mirrors([mirror.change(None) for mirror in mirrors.values()])
+
+    async def _wait_for_leaders(
+        self, partitions: Mapping[TopicPartition, TopicId], is_ready: Callable[[PartitionState], bool]
+    ) -> None:
+        """In a cluster, each leader learns of a new mark in its own time."""
+        cluster, attempt = self._target.cluster, 0
+        deadline = cluster.deadline()
+        while True:
+            states = await self._target.describe(partitions)
+            partitions = {
+                key: partitions[key] for key, one in states.items() if isinstance(one, KafkaError) or not is_ready(one)
+            }
+            if not partitions:
+                return
+            attempt += 1
+            error = RequestTimedOut(f"the target does not confirm {some(partitions)}; run the command again")
+            await cluster.pause(attempt, deadline, error, is_brief=True)
+
+    async def _finish_with_source(self, source: Side, mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, int]:
+        """Copy the final offsets, and return the source's ends."""
+        groups = GroupCopier(source, self._target, self._selection, self._messages)
+        try:
+            failures = await groups.copy(self._same_history, is_final=True)
+            ends = await source_ends(source, mirrors)
+        except (KafkaError, MirrorError) as error:
+            failures, ends = [f"the final group offsets were not copied: {error}"], {}
+        self._require_none(failures)
+        if groups.active:
+            self._messages.warn(
+                f"these groups still have members on the source, and will repeat what they read there from now on: "
+                f"{some(groups.active)}"
+            )
+        return ends
+
+    async def _abort_transactions(self, partitions: list[TopicPartition]) -> list[AbortedTransaction]:
+        """No coordinator of the target knows them, so they would block `read_committed` consumers for good."""
+        admin, aborted = self._target.admin, []
+        for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
+            for key, producers in (await admin.replicas.producers(chunk)).items():
+                if isinstance(producers, KafkaError):
+                    raise producers
+                for one in (producer for producer in producers if producer.txn_start_offset >= 0):
+                    try:
+                        await admin.transactions.abort(key, one.txn_start_offset)
+                    except InvalidTxnState:  # another promotion has aborted it
+                        continue
+                    aborted.append(AbortedTransaction(*key, one.producer_id, one.txn_start_offset))
+                    self._messages.warn(
+                        f"aborted the open transaction of producer {one.producer_id} in {key} from offset "
+                        f"{one.txn_start_offset}"
+                    )
+        return aborted
+
+
+def _why_incomplete(point: ResumePoint | Stop | KafkaError, end_before: int | None, stable: int | KafkaError) -> str:
+    if isinstance(point, Stop):
+        return point.reason
+    if isinstance(point, KafkaError) or isinstance(stable, KafkaError):
+        return f"the copy cannot be checked: {point if isinstance(point, KafkaError) else stable}"
+    if max(point.source_end, stable) != end_before:
+        return "producers still write to the source; stop them"
+    if point.end < point.source_end:
+        return "the copy lacks records; let `ottla mirror run` catch up"
+    if stable < point.source_end:
+        return "the source has an open transaction; let it end, or abort it there"
+    return ""

@@ -1,0 +1,93 @@
+"""Copies effective topic settings, including those that a topic inherits from the source's brokers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS
+from ottla.errors import KafkaError
+from ottla.mirror.model import Messages, chunks, some
+from ottla.mirror.side import TOPICS_PER_REQUEST, Side
+
+_OF_THE_SOURCE: Final = (
+    "min.insync.replicas",
+    "unclean.leader.election.enable",
+    "leader.replication.",
+    "follower.replication.",
+    "local.retention.",
+    "remote.",
+)
+"""Prefixes of the settings about replicas and tiers, which Ottla does not have."""
+
+
+def is_copied(entry: ConfigEntry) -> bool:
+    """Whether Ottla has the setting and accepts its value."""
+    setting = KAFKA_TOPIC_SETTINGS.get(entry.name)
+    if setting is None or entry.value is None or entry.name.startswith(_OF_THE_SOURCE):
+        return False
+    return setting.parse_stored(entry.value) is not None
+
+
+def left_out(settings: Mapping[str, ConfigEntry]) -> list[str]:
+    """Return the settings that the source's operator chose and that are not copied, as NAME=VALUE."""
+    return [f"{name}={entry.value}" for name, entry in settings.items() if _is_chosen(entry) and not is_copied(entry)]
+
+
+def _is_chosen(entry: ConfigEntry) -> bool:
+    if entry.is_default or entry.value is None or entry.name.startswith("ottla."):
+        return False
+    setting = KAFKA_TOPIC_SETTINGS.get(entry.name)
+    return setting is None or entry.value != setting.format(setting.effective_default)
+
+
+def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry]) -> dict[str, str | None]:
+    """A chosen value is set even if the target inherits the same, since its brokers' settings may change."""
+    return {
+        name: entry.value
+        for name, entry in original.items()
+        if is_copied(entry)
+        and (
+            name not in copy
+            or copy[name].value != entry.value
+            or (not entry.is_default and copy[name].source is not ConfigSource.TOPIC)
+        )
+    }
+
+
+async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> dict[str, list[str] | KafkaError]:
+    """Give mirrors the settings of their originals. Returns what was left out of each, or its error."""
+    results: dict[str, list[str] | KafkaError] = {}
+    for chunk in chunks(topics, TOPICS_PER_REQUEST):
+        originals, copies = await source.topic_settings(chunk), await target.topic_settings(chunk)
+        changes = {}
+        for name in chunk:
+            original, copy = originals[name], copies[name]
+            if isinstance(original, KafkaError):
+                results[name] = original
+            elif isinstance(copy, KafkaError):
+                results[name] = copy
+            else:
+                results[name] = left_out(original)
+                if changed := _changes(original, copy):
+                    changes[ConfigResource.topic(name)] = changed
+        results |= {one.name: error for one, error in (await target.admin.alter_configs(changes)).items() if error}
+    return results
+
+
+def failures_of(results: Mapping[str, list[str] | KafkaError]) -> list[str]:
+    """Describe the errors in the result of `copy_settings`."""
+    return [
+        f"the settings of {name} were not copied: {one}" for name, one in results.items() if isinstance(one, KafkaError)
+    ]
+
+
+def report_left_out(results: Mapping[str, list[str] | KafkaError], messages: Messages) -> None:
+    """Name each setting that was left out, with its topics."""
+    topics: dict[str, list[str]] = {}
+    for name, settings in results.items():
+        for setting in () if isinstance(settings, KafkaError) else settings:
+            topics.setdefault(setting, []).append(name)
+    for setting, names in topics.items():
+        messages.inform(f"{setting} does not apply to Ottla and is not copied: {some(names)}")

@@ -1,0 +1,269 @@
+"""`Side`: the requests that the mirror sends to its source or its target, beyond those of `Admin`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
+
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.cluster import ClusterSettings
+from ottla.client.connection import Connection
+from ottla.client.consumer.fetch_session import FetchPosition, SessionRequest, forgotten_rows, topic_rows
+from ottla.client.errors import raise_error
+from ottla.client.leaders import call_leaders
+from ottla.client.list_offsets import list_offsets
+from ottla.client.metadata import TopicInfo
+from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_for_code
+from ottla.mirror.model import chunks
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
+from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
+from ottla.protocol.mirror import (
+    PRODUCE_VERSION,
+    ChangedTopic,
+    CopiedPartition,
+    MirrorRequest,
+    MirrorResponse,
+    PartitionState,
+    as_tags,
+    from_payload,
+)
+from ottla.protocol.mirror_tag import find_payload
+from ottla.records.batch import next_batch_size
+
+NO_RETRIES: Final = 0.0
+"""A deadline that has passed, so that one unavailable partition delays no other."""
+TOPICS_PER_REQUEST: Final = 100
+PARTITIONS_PER_REQUEST: Final = 2_000
+PROBE_BYTES: Final = 128 * 1024
+PROBE_WAIT_MS: Final = 1_000
+_LAST_EPOCH_FROM: Final = 12
+_TOPIC_IDS_FROM: Final = 13
+_NO_SESSION: Final = -1
+
+States = dict[TopicPartition, "PartitionState | KafkaError"]
+
+
+class NoMirrorSupport(UnsupportedVersion):
+    """The broker is a Kafka, or an Ottla from before mirrors."""
+
+
+class Copy(NamedTuple):
+    """One partition of a mirror's request."""
+
+    topic_id: TopicId
+    report: CopiedPartition
+    records: memoryview | None = None
+
+
+class Fetched(NamedTuple):
+    """A Fetch response."""
+
+    session_id: int
+    is_throttled: bool
+    partitions: dict[TopicPartition, PartitionData]
+
+
+class Side:
+    """A cluster, with the metadata of all its topics as of the last `refresh`."""
+
+    def __init__(self, bootstrap: str, settings: ClusterSettings | None = None) -> None:
+        self.address = bootstrap
+        self.admin = Admin(bootstrap, cluster=replace(settings or ClusterSettings(), allow_auto_create_topics=False))
+        self.cluster = self.admin.cluster
+
+    async def aclose(self) -> None:
+        await self.admin.close()
+
+    @property
+    def cluster_id(self) -> str:
+        return self.cluster.cluster_id or ""
+
+    async def refresh(self) -> dict[str, TopicInfo]:
+        """Return all topics except the coordinators'."""
+        response = await self.cluster.ask_metadata(None)
+        self.cluster.topics.clear()  # a restored cluster has lower leader epochs, which an update would ignore
+        self.cluster.update(response)
+        return {name: topic for name, topic in sorted(self.cluster.topics.items()) if not topic.is_internal}
+
+    async def topic_settings(
+        self, topics: Sequence[str], names: Sequence[str] | None = None
+    ) -> dict[str, dict[str, ConfigEntry] | KafkaError]:
+        """Return the effective settings of each topic, or its error."""
+        found = {}
+        for chunk in chunks(topics, TOPICS_PER_REQUEST):
+            results = await self.admin.describe_configs([ConfigResource.topic(name) for name in chunk], names)
+            found.update({resource.name: result for resource, result in results.items()})
+        return found
+
+    async def offsets(
+        self, partitions: Sequence[TopicPartition], timestamp_ms: int, deadline: float | None = None
+    ) -> dict[TopicPartition, int | KafkaError]:
+        """Return each partition's log start offset or high watermark."""
+        found = await list_offsets(self.cluster, dict.fromkeys(partitions, timestamp_ms), deadline=deadline)
+        return {key: one if isinstance(one, KafkaError) else one.offset for key, one in found.items()}
+
+    # ---- the mirror's extension of Produce
+
+    async def next_producer_id(self) -> int | None:
+        """Return the start of the next block of producer ids, or None if the cluster cannot hold mirrors."""
+        try:
+            return (await self._request(MirrorRequest())).next_producer_id
+        except NoMirrorSupport:
+            return None
+
+    async def raise_producer_ids(self, above_id: int) -> None:
+        """Make the cluster issue producer ids from a range above that of `above_id`."""
+        await self._request(MirrorRequest(producer_ids_above=above_id))
+
+    async def change_mirrors(self, changes: Sequence[ChangedTopic]) -> None:
+        """Change marks and partition counts. Raises `InvalidUpdateVersion` if another command changed a mark first."""
+        for chunk in chunks(changes, TOPICS_PER_REQUEST):
+            await self._request(MirrorRequest(topics=list(chunk)))
+
+    async def _request(self, request: MirrorRequest) -> MirrorResponse:
+        return (await _produce(await self.cluster.any_connection(), request, []))[1]
+
+    async def describe(self, partitions: Mapping[TopicPartition, TopicId], deadline: float | None = None) -> States:
+        """Return each partition's state as its leader sees it."""
+        describe = CopiedPartition()
+        return await self.send({key: Copy(topic_id, describe) for key, topic_id in partitions.items()}, deadline)
+
+    async def send(
+        self, copies: Mapping[TopicPartition, Copy], deadline: float | None = NO_RETRIES, channel: str = ""
+    ) -> States:
+        """Send copies and reports to the partitions' leaders. A `channel` has connections of its own."""
+        return await call_leaders(self.cluster, copies, partial(self._send_to_leader, copies, channel), deadline)
+
+    async def _send_to_leader(
+        self, copies: Mapping[TopicPartition, Copy], channel: str, connection: Connection, keys: list[TopicPartition]
+    ) -> States:
+        if channel and (leader := self.cluster.leader_of(keys[0])) is not None:
+            connection = await self.cluster.connection_to(leader, channel)
+        states: States = {}
+        for chunk in chunks(sorted(keys), PARTITIONS_PER_REQUEST):
+            topics: list[TopicProduceData] = []
+            for key in chunk:
+                copy = copies[key]
+                if not topics or topics[-1].topic_id != copy.topic_id:
+                    topics.append(TopicProduceData(topic_id=copy.topic_id))
+                topics[-1].partition_data.append(PartitionProduceData(index=key.partition, records=copy.records))
+            request = MirrorRequest(partitions=[copies[key].report for key in chunk])
+            response, result = await _produce(connection, request, topics)
+            rows = (row for topic in response.responses for row in topic.partition_responses)
+            for key, row, state in zip(chunk, rows, result.partitions, strict=True):
+                states[key] = error_for_code(row.error_code, row.error_message) or state
+        return states
+
+    # ---- reading
+
+    async def fetch(
+        self,
+        connection: Connection,
+        plan: SessionRequest,
+        max_bytes: int,
+        max_wait_ms: int,
+        last_epochs: Mapping[TopicPartition, int] | None = None,
+    ) -> Fetched:
+        """Fetch uncommitted records, by topic id where the cluster has them. Raises the error of the whole request."""
+        has_ids = all(topic.topic_id != ZERO_TOPIC_ID for topic in self.cluster.topics.values())
+        version = connection.version_for(ApiKey.FETCH, None if has_ids else _TOPIC_IDS_FROM - 1)
+        request = FetchRequest(
+            max_wait_ms=max_wait_ms,
+            min_bytes=1,
+            max_bytes=max_bytes,
+            session_id=plan.session_id,
+            session_epoch=plan.session_epoch,
+            topics=topic_rows(plan),
+            forgotten_topics_data=forgotten_rows(plan),
+        )
+        if last_epochs and version >= _LAST_EPOCH_FROM:
+            for topic in request.topics:
+                for row in topic.partitions:
+                    row.last_fetched_epoch = last_epochs[TopicPartition(topic.topic, row.partition)]
+        response = await connection.send(ApiKey.FETCH, request, version, connection.request_timeout_ms + max_wait_ms)
+        assert isinstance(response, FetchResponse)
+        raise_error(response.error_code)
+        partitions = {}
+        for found in response.responses:
+            name = found.topic or self.cluster.topic_name(TopicId(found.topic_id)) or ""
+            partitions.update({TopicPartition(name, row.partition_index): row for row in found.partitions})
+        return Fetched(response.session_id, response.throttle_time_ms > 0, partitions)
+
+    def position(self, key: TopicPartition, topic_id: TopicId, offset: int, max_bytes: int) -> FetchPosition:
+        """Return fetch parameters with the leader's epoch, so that a replaced leader refuses them."""
+        epoch = -1 if self.cluster.leader_of(key) is None else self.cluster.leader_epoch_of(key)
+        return FetchPosition(topic_id, offset, epoch, max_bytes)
+
+    async def batches_at(
+        self, offsets: Mapping[TopicPartition, tuple[TopicId, int]]
+    ) -> dict[TopicPartition, bytes | KafkaError]:
+        """Return the first batch at or after each offset. It is empty if the log has none."""
+        positions = {key: self.position(key, *where, PROBE_BYTES) for key, where in offsets.items()}
+        found = await call_leaders(self.cluster, positions, partial(self._first_batches, positions, 0), NO_RETRIES)
+        for key in [key for key, batch in found.items() if batch == b""]:  # only a response's first may be oversized
+            request = partial(self._first_batches, positions, PROBE_WAIT_MS)
+            found |= await call_leaders(self.cluster, [key], request, NO_RETRIES)
+            if found[key] == b"" and await self._may_have_batches(key, *offsets[key]):
+                found[key] = RequestTimedOut(f"{key} returned no records")
+        return found
+
+    async def _first_batches(
+        self,
+        positions: Mapping[TopicPartition, FetchPosition],
+        max_wait_ms: int,
+        connection: Connection,
+        keys: list[TopicPartition],
+    ) -> dict[TopicPartition, bytes | KafkaError]:
+        plan = SessionRequest(0, _NO_SESSION, [(key, positions[key]) for key in keys], ())
+        fetched = await self.fetch(connection, plan, PROBE_BYTES * len(keys), max_wait_ms)
+        found: dict[TopicPartition, bytes | KafkaError] = {}
+        for key in keys:
+            row = fetched.partitions.get(key)
+            if row is None:
+                found[key] = RequestTimedOut("the response omits the partition, as it does over a quota")
+            else:
+                records = records_of(row)
+                found[key] = error_for_code(row.error_code) or bytes(records[: max(next_batch_size(records, 0), 0)])
+        return found
+
+    async def _may_have_batches(self, key: TopicPartition, topic_id: TopicId, offset: int) -> bool:
+        """After an empty fetch. Kafka's is conclusive, but an Ottla cluster may have been waiting for its store."""
+        if await self.next_producer_id() is None:
+            return False
+        state = (await self.send({key: Copy(topic_id, CopiedPartition(probe_offset=offset))}))[key]
+        return isinstance(state, KafkaError) or not state.is_blank
+
+
+def records_of(row: PartitionData) -> memoryview:
+    """Return a fetched partition's bytes, of which the last batch may be incomplete."""
+    return row.records if isinstance(row.records, memoryview) else memoryview(b"")
+
+
+def has_topic_ids_in_produce(connection: Connection) -> bool:
+    """Whether the broker is an Ottla, or at least Kafka 4.1."""
+    return connection.versions.get(ApiKey.PRODUCE, (0, 0))[1] >= PRODUCE_VERSION
+
+
+async def _produce(
+    connection: Connection, request: MirrorRequest, topics: list[TopicProduceData]
+) -> tuple[ProduceResponse, MirrorResponse]:
+    if not has_topic_ids_in_produce(connection):
+        raise NoMirrorSupport(f"{connection.address} cannot hold mirrors")
+    produce = ProduceRequest(acks=-1, timeout_ms=connection.request_timeout_ms // 2, topic_data=topics)
+    produce.unknown_tags = as_tags(request)
+    response = await connection.send(ApiKey.PRODUCE, produce, PRODUCE_VERSION)
+    assert isinstance(response, ProduceResponse)
+    payload = find_payload(response.unknown_tags)
+    if payload is None:  # a broker of a cluster refuses a request without the tag, and then disconnects
+        for topic in response.responses:
+            for row in topic.partition_responses:
+                raise_error(row.error_code, row.error_message)
+        raise NoMirrorSupport(f"{connection.address} cannot hold mirrors")
+    result = from_payload(MirrorResponse, payload)
+    raise_error(result.error_code, result.error_message)
+    return response, result

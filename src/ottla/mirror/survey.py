@@ -1,0 +1,189 @@
+"""Pairs the topics of the source with those of the target, and refuses clusters that do not belong together."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from ottla.client.admin.configs import ConfigEntry
+from ottla.client.metadata import TopicInfo
+from ottla.config.mirror_mark import COPYING, MirrorMark
+from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
+from ottla.config.values import ConfigError
+from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
+from ottla.mirror.model import MirrorError, Selection, SourceUnreachable, some
+from ottla.mirror.side import Side
+from ottla.model import TopicId, TopicPartition, format_uuid
+from ottla.protocol.mirror import ChangedTopic
+
+COPY_AGAIN: Final = "to copy the topic again, delete it on the target"
+_POLICY: Final = "cleanup.policy"
+_DELETE_RETENTION: Final = "delete.retention.ms"
+
+
+class Mirror(NamedTuple):
+    """A mirrored topic of the target. `setting` is its mark as stored."""
+
+    topic: TopicInfo
+    mark: MirrorMark
+    setting: str
+
+    @property
+    def partitions(self) -> dict[TopicPartition, TopicId]:
+        return {TopicPartition(self.topic.name, one.partition): self.topic.topic_id for one in self.topic.partitions}
+
+    def change(self, mark: MirrorMark | None, partitions: int = 0) -> ChangedTopic:
+        """Return the change that replaces or removes the mark."""
+        text = None if mark is None else mark.format()
+        return ChangedTopic(topic_id=self.topic.topic_id, expected_mark=self.setting, mark=text, partitions=partitions)
+
+
+class Original(NamedTuple):
+    """A topic of the source. `delete_retention_ms` is None unless it is compacted."""
+
+    topic: TopicInfo
+    delete_retention_ms: int | None
+
+
+@dataclass(slots=True)
+class Survey:
+    """The selected topics, by name.
+
+    Attributes:
+        mirrors: The target's mirrors.
+        originals: The source's topics that can be copied, whether or not they have a mirror yet.
+        conflicts: The source's topics that exist on the target as ordinary topics, with their ids there.
+        problems: Why a mirror cannot be continued, or another topic cannot be copied.
+    """
+
+    mirrors: dict[str, Mirror]
+    originals: dict[str, Original] = field(default_factory=dict)
+    conflicts: dict[str, TopicId] = field(default_factory=dict)
+    problems: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def new(self) -> list[Original]:
+        return [original for name, original in self.originals.items() if name not in self.mirrors]
+
+    @property
+    def copying(self) -> dict[str, Mirror]:
+        """The mirrors that are not being promoted."""
+        return {name: mirror for name, mirror in self.mirrors.items() if mirror.mark.state == COPYING}
+
+    def check_not_promoted(self) -> None:
+        """Refuse a target that seems to be in use, before anything is copied over its offsets and ACLs."""
+        if self.copying:
+            return
+        if self.mirrors:
+            raise MirrorError("the target is being promoted; if that was interrupted, run `ottla mirror promote` again")
+        if self.conflicts:
+            raise MirrorError(
+                f"the target already has {some(self.conflicts)}, not as mirrors: it was promoted, or source and target "
+                "are swapped. Otherwise delete these topics there, or leave them out with --exclude-topic"
+            )
+
+
+def check_selection(survey: Survey, selection: Selection) -> None:
+    """Raise `MirrorError` if a topic that is named in full does not exist."""
+    known = {*survey.originals, *survey.conflicts, *survey.problems}
+    if missing := [name for name in selection.missing_topics(known) if selection.has_topic(name)]:
+        raise MirrorError(f"the source has no topic {some(missing)} that this user can see and that can be mirrored")
+
+
+async def check_target(target: Side) -> None:
+    """Raise `MirrorError` unless the target can hold mirrors."""
+    if await target.next_producer_id() is None:
+        raise MirrorError(
+            f"the target {target.address} cannot hold mirrors: it is a Kafka or an older Ottla. -b names the Ottla "
+            "that receives the copy, and --source the cluster that is copied"
+        )
+
+
+async def read_mirrors(target: Side) -> tuple[dict[str, TopicInfo], dict[str, Mirror]]:
+    """Return all topics of the target, and the mirrors among them."""
+    topics = await target.refresh()
+    mirrors = {}
+    for name, settings in (await target.topic_settings(list(topics), [MIRROR])).items():
+        if isinstance(settings, UnknownTopicOrPartition):
+            del topics[name]
+        elif isinstance(settings, KafkaError):
+            raise type(settings)(f"the settings of {name} on the target cannot be read: {settings}")
+        elif text := _value(settings, MIRROR):
+            try:
+                mirrors[name] = Mirror(topics[name], MirrorMark.parse(text), text)
+            except ConfigError as error:
+                raise MirrorError(f"{name}: {error}") from None
+    return topics, mirrors
+
+
+async def reach_source(source: Side) -> dict[str, TopicInfo]:
+    """Return the source's topics. Errors name the source, because the target's look the same."""
+    try:
+        return await source.refresh()
+    except NetworkException as error:
+        raise SourceUnreachable(f"cannot reach the source: {error}") from None
+    except KafkaError as error:
+        raise type(error)(f"the source {source.address} refuses the mirror: {error}") from None
+
+
+async def take_survey(source: Side, target: Side, selection: Selection) -> Survey:
+    """Read the topics of both clusters. Raises `MirrorError` if this source must not be copied into this target."""
+    existing, mirrors = await read_mirrors(target)  # first, so that the source has the original of each
+    topics = await reach_source(source)
+    _check_clusters(source, target, mirrors)
+    survey = Survey({name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)})
+    selected = [name for name in topics if selection.has_topic(name)]
+    described = await source.topic_settings(selected, [_POLICY, _DELETE_RETENTION, FORMAT, MIRROR])
+    for name, settings in described.items():
+        if isinstance(settings, KafkaError):
+            survey.problems[name] = f"its settings on the source cannot be read: {settings}"
+        elif _source_of(settings) == target.cluster_id:
+            raise MirrorError(f"source and target are swapped: {name} on {source.address} mirrors {target.address}")
+        elif name in existing and name not in mirrors:
+            survey.conflicts[name] = existing[name].topic_id
+        elif problem := _problem(topics[name], settings, mirrors.get(name)):
+            survey.problems[name] = problem
+        else:
+            is_compacted = "compact" in _value(settings, _POLICY)
+            retention_ms = int(_value(settings, _DELETE_RETENTION) or 0) if is_compacted else None
+            survey.originals[name] = Original(topics[name], retention_ms)
+    for name in survey.mirrors.keys() - topics.keys():
+        survey.problems[name] = "the source has deleted the topic, or hides it from this user; the copy is kept"
+    return survey
+
+
+def _check_clusters(source: Side, target: Side, mirrors: Mapping[str, Mirror]) -> None:
+    if source.cluster_id == target.cluster_id:
+        raise MirrorError(
+            f"source and target have the same cluster id, {source.cluster_id}. A mirror needs another cluster, which "
+            "did not start from a copy of the source's directory"
+        )
+    for name, mirror in mirrors.items():
+        if mirror.mark.cluster_id != source.cluster_id:
+            raise MirrorError(
+                f"{name} on the target mirrors the cluster {mirror.mark.cluster_id} at {mirror.mark.address}, but "
+                f"{source.address} is the cluster {source.cluster_id}. A target has one source: promote or delete its "
+                "mirrors first"
+            )
+
+
+def _problem(topic: TopicInfo, settings: Mapping[str, ConfigEntry], mirror: Mirror | None) -> str | None:
+    if mirror is not None and mirror.mark.topic_id != format_uuid(topic.topic_id):
+        return f"the source has deleted the topic and created it again; the copy of the old one is kept; {COPY_AGAIN}"
+    if mirror is not None and len(mirror.topic.partitions) > len(topic.partitions):
+        return f"the source has fewer partitions than the copy, which is kept; {COPY_AGAIN}"
+    if _value(settings, FORMAT) == JAFKA_FORMAT:
+        return "a topic in Jafka's format cannot be mirrored; leave it out with --exclude-topic"
+    return None
+
+
+def _source_of(settings: Mapping[str, ConfigEntry]) -> str | None:
+    try:
+        return MirrorMark.parse(_value(settings, MIRROR)).cluster_id
+    except ConfigError:
+        return None
+
+
+def _value(settings: Mapping[str, ConfigEntry], name: str) -> str:
+    return (settings[name].value or "") if name in settings else ""

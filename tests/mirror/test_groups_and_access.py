@@ -1,0 +1,110 @@
+"""Group offsets, ACLs and quotas."""
+
+import pytest
+
+from ottla.acls import Acl, AclFilter, Operation, Resource
+from ottla.client import sync
+from ottla.client.admin.users import QuotaEntity
+from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.testing import EmbeddedBroker
+from tests.mirror.harness import ORDERS, Pair, commit, committed
+from tests.support.acls import AS_SUPER_USER
+from tests.support.polling import wait_until
+
+ANN = Acl("User:ann", Operation.READ, Resource.TOPIC, "orders")
+BOB = Acl("User:bob", Operation.READ, Resource.GROUP, "billing")
+LOGS = Acl("User:ann", Operation.READ, Resource.TOPIC, "logs")
+
+
+def test_offsets_keep_their_metadata_and_lose_their_epoch(orders):
+    commit(orders.source, "billing", OffsetAndMetadata(2, 7, "note"))
+    commit(orders.source, "ahead", 100)
+    commit(orders.source, "test-1", 1)
+    orders.copy("--exclude-group", "test-*")
+    assert committed(orders.target, "billing") == (2, -1, "note")
+    assert committed(orders.target, "ahead").offset == 3
+    assert committed(orders.target, "test-1") is None
+
+
+def test_a_running_copier_follows_commits_and_resets(orders):
+    with orders.following():
+        for offset in (3, 1):
+            commit(orders.source, "billing", offset)
+            wait_until(lambda expected=(offset, -1, ""): committed(orders.target, "billing") == expected)
+
+
+def test_a_group_that_consumes_the_standby_keeps_its_offsets_only_while_it_has_members(orders):
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    with sync.Consumer(orders.target.address, group="billing") as consumer:
+        consumer.subscribe("orders")
+        assert consumer.next_batch(60_000).records[0].offset == 1
+        consumer.commit({ORDERS: 3})
+        assert "group billing has members on the target" in orders.copy().err
+        assert committed(orders.target, "billing").offset == 3
+
+    assert "group billing was further on the target" in orders.promote().err
+    assert committed(orders.target, "billing").offset == 1
+
+
+def test_a_promotion_warns_of_consumers_that_remain_on_the_source(orders):
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    with sync.Consumer(orders.source.address, group="billing") as consumer:
+        consumer.subscribe("orders")
+        assert consumer.next_batch(60_000)
+        assert "still have members on the source" in orders.promote().err
+
+
+def test_offsets_that_cannot_be_copied_fail_a_backup_and_a_promotion(orders):
+    commit(orders.source, "billing", 1)
+    orders.target.faults.error("OffsetCommit", "GROUP_AUTHORIZATION_FAILED", times=None)
+    for result in (orders.run(), orders.try_to_promote()):
+        assert result.code == 1
+        assert "the offsets of group billing were not copied" in result.err
+    assert orders.status()[0]["state"] == "copying"
+
+
+@pytest.fixture
+def guarded(ottla):
+    """A pair with authorizers, and an admin client of each."""
+    with (
+        EmbeddedBroker(AS_SUPER_USER) as source,
+        EmbeddedBroker(AS_SUPER_USER) as target,
+        sync.Admin(source.address) as source_admin,
+        sync.Admin(target.address) as target_admin,
+    ):
+        source.create_topic("orders", 1)
+        yield Pair(source, target, ottla), source_admin, target_admin
+
+
+def test_acls_and_quotas_follow_the_source_and_the_target_keeps_its_own(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, LOGS])
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000, "consumer_byte_rate": 2000}})
+    target.acls.create([BOB])
+    with pair.following(topics=["orders"]):
+        wait_until(lambda: target.acls.describe() == [ANN, BOB] and target.users.quotas() == source.users.quotas())
+        source.acls.delete([AclFilter()])
+        source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": None}})
+        wait_until(lambda: target.acls.describe() == [BOB] and target.users.quotas() == source.users.quotas())
+
+
+def test_a_promotion_names_acls_that_were_revoked_while_no_copier_ran(guarded):
+    pair, source, _ = guarded
+    source.acls.create([ANN, BOB])
+    pair.copy()
+    source.acls.delete([AclFilter(principal="User:bob")])
+    assert "ACLs that the source lacks or has revoked, for User:bob" in pair.promote().err
+
+
+def test_a_target_without_an_authorizer_is_not_promoted_unnoticed(ottla):
+    with EmbeddedBroker(AS_SUPER_USER) as source, EmbeddedBroker() as target, sync.Admin(source.address) as admin:
+        pair = Pair(source, target, ottla)
+        source.create_topic("orders", 1)
+        admin.acls.create([ANN])
+        assert "the target has no authorizer" in pair.copy("--dry-run").out
+        for result in (pair.run(), pair.try_to_promote()):
+            assert result.code == 1
+            assert "the target has no authorizer" in result.err
+        pair.promote("--skip", "acls")

@@ -1,0 +1,248 @@
+"""What stops a copier, and what an operator can get wrong. The copy is kept in each case."""
+
+import pytest
+
+from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
+from ottla.mirror import copier, lane
+from ottla.mirror.model import MirrorError, wall_ms
+from ottla.testing import EmbeddedBroker
+from tests.cli.harness import DEAD
+from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, trim, values
+
+ABC = [b"a", b"b", b"c"]
+DAY = 86_400
+
+
+def assert_stopped(pair, reason, kept=ABC):
+    result = pair.run()
+    assert (result.code, values(pair.target)) == (1, kept)
+    assert reason in result.err
+    (row,) = pair.status("--topic", "orders")
+    assert row["state"] == "stopped"
+    assert reason in row["problem"]
+    refused = pair.try_to_promote()
+    assert refused.code == 1
+    assert reason in refused.err
+
+
+@pytest.mark.parametrize("rewritten", ["", "x", "xy"], ids=["shorter", "as long", "longer"])
+def test_a_source_that_lost_records_stops_the_copy(orders, rewritten):
+    before = orders.source.snapshot()
+    orders.source.produce("orders", "d")
+    orders.copy()
+    orders.source.restore(before)
+    for value in rewritten:
+        orders.source.produce("orders", value)
+    assert_stopped(orders, "the source has lost or replaced records", [*ABC, b"d"])
+
+
+def test_a_running_copier_notices_a_truncation(orders):
+    before = orders.source.snapshot()
+    for value in "de":
+        orders.source.produce("orders", value)
+    with orders.following() as running:
+        orders.wait_until_identical()
+        orders.source.restore(before)
+        for value in "xyz":
+            orders.source.produce("orders", value)
+        (problem,) = running.summary().problems
+    assert problem.startswith("orders-0 stopped: the source has lost or replaced records")
+    assert values(orders.target) == [*ABC, b"d", b"e"]
+
+
+def test_each_fetch_names_the_epoch_of_the_last_copied_batch(orders, monkeypatch):
+    """A new leader may lack records although no connection broke, which only this reveals."""
+    orders.source.restart()
+    orders.source.produce("orders", "d")
+    orders.copy()
+    add = lane.Lane.add
+
+    def add_with_an_earlier_epoch(self, copy, point):
+        assert point.epoch > 0
+        add(self, copy, point._replace(epoch=0))
+
+    monkeypatch.setattr(lane.Lane, "add", add_with_an_earlier_epoch)
+    assert "the source has lost or replaced records" in orders.run().err
+
+
+def test_compaction_does_not_hide_an_earlier_divergence(pair):
+    pair.source.create_topic("orders", 1, configs=COMPACTED)
+    before = pair.source.snapshot()
+    pair.source.produce("orders", "lost", key="a")
+    pair.copy()
+    pair.source.restore(before)
+    pair.source.produce("orders", "1", key="b")
+    assert pair.run().code == 1
+    for value in "23":
+        pair.source.produce("orders", value, key="b")
+        pair.source.advance(60)
+    assert pair.source.records("orders")[0].offset > 0
+    pair.target.restart()
+    assert_stopped(pair, "the source has lost or replaced records", [b"lost"])
+
+
+def test_retention_overtaking_the_copy_stops_it(orders):
+    orders.copy()
+    append(orders.source, b"d", b"e")
+    orders.source.advance(30 * DAY)
+    assert_stopped(orders, "the source deleted offsets 3 to 4 before they were copied")
+
+
+def test_other_partitions_continue_past_a_stopped_one(pair):
+    pair.source.create_topic("orders", 2)
+    append(pair.source, b"a")
+    pair.copy()
+    append(pair.source, b"missed")
+    trim(pair.source, 2)
+    with pair.following() as running:
+        running.wait_for("orders-0 stopped")
+        append(pair.source, b"b", partition=1)
+        pair.target.wait_for_records("orders", 2)
+    assert [row["state"] for row in pair.status()] == ["stopped", "copying"]
+
+
+@pytest.fixture
+def late(pair, monkeypatch):
+    """A copy of a compacted topic whose copier returns after two days."""
+    pair.source.create_topic("orders", 1, configs=COMPACTED)
+    pair.source.produce("orders", "secret", key="a")
+    pair.copy()
+    for module in (copier, lane):
+        monkeypatch.setattr(module, "wall_ms", lambda: wall_ms() + 2 * DAY * 1000)
+    return pair
+
+
+def remove_a_tombstone(broker):
+    broker.produce("orders", None, key="a")
+    for value in "12":
+        broker.advance(DAY + 60)
+        broker.produce("orders", value, key="b")
+        broker.advance(60)
+    assert b"a" not in [record.key for record in broker.records("orders")]
+
+
+def test_a_missed_tombstone_stops_a_compacted_topic(late):
+    remove_a_tombstone(late.source)
+    for _ in range(2):
+        result = late.run()
+        assert (result.code, values(late.target)) == (1, [b"secret"])
+        assert "more than delete.retention.ms (86400000) behind" in result.err
+    late.copy("--accept-compaction")
+    assert values(late.target)[-1] == b"2"
+
+
+def test_a_late_copier_continues_if_nothing_was_compacted_and_its_next_run_is_not_late(late):
+    late.source.produce("orders", "1", key="b")
+    late.copy()
+    remove_a_tombstone(late.source)
+    late.copy()
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_deleted_source_topic_keeps_its_copy(orders, is_recreated):
+    orders.copy()
+    with sync.Admin(orders.source.address) as admin:
+        admin.delete_topic("orders")
+    if is_recreated:
+        orders.source.create_topic("orders", 1)
+        append(orders.source, b"1", b"2", b"3", b"4")
+    assert_stopped(orders, "created it again" if is_recreated else "the source has deleted the topic")
+
+
+def test_a_running_copier_copies_nothing_from_a_recreated_topic(orders):
+    orders.source.create_topic("logs", 1)
+    with orders.following() as running:
+        orders.wait_until_identical()
+        with sync.Admin(orders.source.address) as admin:
+            admin.delete_topic("orders")
+        orders.source.create_topic("orders", 1)
+        append(orders.source, b"1", b"2", b"3", b"4")
+        running.wait_for("created it again")
+    assert values(orders.target) == ABC
+
+
+def test_a_topic_in_jafkas_format_is_reported(orders):
+    orders.source.create_topic("old", 1, configs={"ottla.format": "jafka"})
+    result = orders.run()
+    assert (result.code, orders.target.topics()) == (1, ["orders"])
+    assert "old is not copied: a topic in Jafka's format" in result.err
+
+
+def test_one_cluster_cannot_be_both_sides(orders):
+    result = Pair(orders.source, orders.source, orders.ottla).run()
+    assert result.code == 1
+    assert "the same cluster id" in result.err
+
+
+def test_swapped_sides_are_refused(orders):
+    orders.copy()
+    commit(orders.source, "billing", 3)
+    commit(orders.target, "billing", 1)
+    result = Pair(orders.target, orders.source, orders.ottla).run()
+    assert result.code == 1
+    assert "source and target are swapped" in result.err
+    assert committed(orders.source, "billing").offset == 3
+
+
+def test_a_kafka_is_refused_as_the_target(orders):
+    with EmbeddedBroker(kafka_version="3.9") as kafka:
+        result = Pair(orders.source, kafka, orders.ottla).run()
+        assert (result.code, kafka.topics()) == (1, [])
+    assert "cannot hold mirrors" in result.err
+
+
+def test_an_existing_topic_is_never_overwritten(orders):
+    orders.source.create_topic("logs", 1)
+    orders.target.create_topic("orders", 1)
+    orders.target.produce("orders", "mine")
+    result = orders.run()
+    assert (result.code, orders.target.topics()) == (1, ["orders"])
+    assert "the target already has orders" in result.err
+
+    orders.copy("--exclude-topic", "orders")
+    result = orders.run()
+    assert (result.code, values(orders.target)) == (1, [b"mine"])
+    assert "orders is not copied: on the target it is not a mirror" in result.err
+
+
+def test_a_second_source_is_refused(orders):
+    orders.copy()
+    with EmbeddedBroker() as other:
+        other.create_topic("logs", 1)
+        result = Pair(other, orders.target, orders.ottla).run()
+        refused = orders.try_to_promote("--source", other.address)
+    assert (result.code, refused.code, orders.target.topics()) == (1, 1, ["orders"])
+    assert "A target has one source" in result.err
+
+
+def test_a_copier_changes_nothing_after_the_promotion(orders):
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    orders.promote()
+    commit(orders.target, "billing", 3)
+    orders.source.create_topic("logs", 1)
+    with sync.Admin(orders.source.address) as admin:
+        admin.alter_configs({ConfigResource.topic("orders"): {"retention.ms": "1"}})
+
+    with orders.following() as running, pytest.raises(MirrorError, match="it was promoted"):
+        running.summary()
+    assert orders.target.topics() == ["orders"]
+    assert committed(orders.target, "billing").offset == 3
+
+
+def test_an_unreachable_side_is_named(orders):
+    quickly = ("-X", "default.api.timeout.ms=1", "--source-property", "default.api.timeout.ms=1")
+    result = orders.ottla("mirror", "run", "--source", DEAD, "-b", orders.target.address, *quickly)
+    assert result.code == 3
+    assert "cannot reach the source" in result.err
+    assert orders.ottla("mirror", "run", "--source", orders.source.address, "-b", DEAD, *quickly).code == 3
+    assert orders.ottla("mirror", "run", "-b", orders.target.address).code == 2
+
+
+def test_a_backup_gives_up_when_nothing_can_be_copied(orders, monkeypatch):
+    monkeypatch.setattr(copier, "PATIENCE_SECONDS", 0.1)
+    orders.source.faults.error("Fetch", "KAFKA_STORAGE_ERROR", times=None)
+    result = orders.run()
+    assert result.code == 1
+    assert "orders-0 are incomplete" in result.err
