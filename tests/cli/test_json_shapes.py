@@ -124,7 +124,8 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
             yield {"address": address, "data": str(data), "log": str(log), "stopped": str(stopped), "file": str(lines)}
 
 
-@pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith("cluster ")])  # see tests/cluster/
+# tests/cluster/ and tests/mirror/ check the commands that need more than one broker.
+@pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror "))])
 def test_json_is_as_promised(
     path: str,
     places: dict[str, str],

@@ -200,6 +200,8 @@ def test_the_examples_of_all_commands_work(
     for path, context in leaf_commands():
         if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
             continue
+        if path.startswith("mirror "):  # these need two clusters; tests/mirror/ runs them
+            continue
         if path in ("console", "registry"):  # these keep running; see test_commands.py in their own tests
             continue
         for line in example_lines(context):

@@ -43,6 +43,12 @@ MIGRATED: Final[Shape] = {
     "total_bytes": "number",
     "reused_bytes": "number",
 }
+MIRRORED: Final[Shape] = {
+    **PLACE,
+    "state": "text",
+    **dict.fromkeys(("end_offset", "source_end_offset", "lag", "lag_seconds"), "number?"),
+    "problem": "text?",
+}
 
 SHAPES: Final[dict[str, Shape]] = {
     "topics create": [
@@ -248,6 +254,27 @@ SHAPES: Final[dict[str, Shape]] = {
         "unit": "text",
         "acknowledged": LATENCIES,
         "received": LATENCIES,
+    },
+    "mirror run": {
+        "topics": "number",
+        "partitions": "number",
+        "copied_bytes": "number",
+        "is_promoted": "yes/no",
+        "problems": ["text"],
+        "preview": {
+            "topics": [{"topic": "text", "is_new": "yes/no", "partitions": "number", "offsets": "number?"}],
+            "groups": ["text"],
+            "acls": "number",
+            "quotas": "number",
+            "not_copied": [{"kind": "text", "name": "text", "reason": "text"}],
+        },
+    },
+    "mirror status": [MIRRORED],
+    "mirror promote": {
+        "topics": ["text"],
+        "partitions": [MIRRORED],
+        "aborted_transactions": [{**PLACE, "producer_id": "number", "start_offset": "number"}],
+        "problems": ["text"],
     },
     "storage info": {
         "directory": "text",

@@ -47,6 +47,7 @@ COMMANDS: Final = {
     "users": Entry("ottla.cli.commands.users", "users", "Create, list and delete SCRAM users."),
     "quotas": Entry("ottla.cli.commands.quotas", "quotas", "List, set and unset client quotas."),
     "cluster": Entry("ottla.cli.commands.cluster", "cluster", "Show brokers, features and API versions."),
+    "mirror": Entry("ottla.cli.commands.mirror", "mirror", "Copy a cluster with identical offsets; promote the copy."),
     "ping": Entry("ottla.cli.commands.ping", "ping", "Measure a broker's round-trip time and show its API versions."),
     "ready": Entry("ottla.cli.commands.ready", "ready", "Wait until a cluster serves clients."),
     "decode": Entry(
