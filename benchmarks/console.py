@@ -1,6 +1,7 @@
-"""Measure console pages and scrapes on a broker with 10,000 partitions and 1,000 lagging groups.
+"""Measure console pages and scrapes on a broker with 10,000 partitions and 1,000 lagging groups, then a
+live tail and a search of a million records.
 
-The targets: each takes under a second, and delays no other client by more than 50 ms.
+The targets: each page takes under a second, and delays no other client by more than 50 ms.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import html
 import os
 import re
+import statistics
 import sys
 import tempfile
 import time
@@ -20,6 +22,7 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlencode
 
 from benchmarks.processes import Running, running
 from benchmarks.report import Sheet, describe_machine, progress, write_into
@@ -33,6 +36,8 @@ TOPICS: Final = 1000
 PARTITIONS: Final = 10
 ROUNDS: Final = 3
 TAIL_RECORDS: Final = 1_000_000
+SEARCH_RECORDS: Final = 1_000_000
+SEARCHES: Final = ({"q": "Müller"}, {"where": "customer.name = Müller"})
 PAGES: Final = {
     "Later scrapes": "/metrics",
     "Overview": "/",
@@ -99,26 +104,67 @@ async def flood(address: str) -> None:
             await producer.send("t0", b"x" * 100)
 
 
-def measure_tail(server: Running, address: str, port: int) -> str:
-    def memory_mb() -> float:
-        return int(Path(f"/proc/{server.family[-1]}/status").read_text().partition("VmRSS:")[2].split()[0]) / 1024
+def memory_mb(server: Running) -> float:
+    """Return the resident size of the HTTP process."""
+    return int(Path(f"/proc/{server.family[-1]}/status").read_text().partition("VmRSS:")[2].split()[0]) / 1024
 
+
+def measure_tail(server: Running, address: str, port: int) -> str:
     def poll(path: str) -> dict[str, str]:
         return dict(re.findall(r'data-(\w+)="(.*?)"', get(port, html.unescape(path)).decode()))
 
-    polls, memory, is_done = [poll("/topics/t0/tail")], [memory_mb()], False
+    polls, memory, is_done = [poll("/topics/t0/tail")], [memory_mb(server)], False
     with ThreadPoolExecutor(1) as pool:
         producing = pool.submit(asyncio.run, flood(address))
         while not is_done:
             time.sleep(0.5)
             is_done = producing.done()
             polls.append(poll(polls[-1]["next"]))
-            memory.append(memory_mb())
+            memory.append(memory_mb(server))
         producing.result()
     shown, skipped = (sum(int(one[name]) for one in polls) for name in ("received", "skipped"))
     return (
         f"A live tail of {TAIL_RECORDS:,} records showed {shown:,} and reported {skipped:,} as skipped. "
         f"The HTTP process used {memory[0]:.0f} MB before it and at most {max(memory):.0f} MB during it."
+    )
+
+
+async def fill_haystack(address: str) -> None:
+    """Write JSON records of about 100 bytes. Only the oldest, which a search reaches last, names Müller."""
+    async with Admin(address) as admin, Producer(address) as producer:
+        await admin.create_topic("haystack", partitions=PARTITIONS)
+        for number in range(SEARCH_RECORDS):
+            name = b"Miller" if number else rb"M\u00fcller"
+            value = b'{"id": %d, "customer": {"name": "%b"}, "note": "%b"}' % (number, name, b"x" * 36)
+            await producer.send("haystack", value, key=b"%d" % number)
+
+
+def measure_search(server: Running, port: int, query: dict[str, str]) -> str:
+    """Follow a search to its end as a browser does, while another visitor requests /healthz."""
+
+    def search() -> int:
+        path, found = f"/topics/haystack?{urlencode(query)}", 0
+        while True:
+            page = get(port, path).decode()
+            found += page.count('<tr class="record">')
+            if not (link := re.search(r'id="next".*?href="(.*?)"', page)):
+                return found
+            path = html.unescape(link[1])
+
+    waits, memory, started = [], [], time.perf_counter()
+    with ThreadPoolExecutor(1) as pool:
+        searching = pool.submit(search)
+        while not searching.done():
+            sent = time.perf_counter()
+            get(port, "/healthz")
+            waits.append((time.perf_counter() - sent) * 1000)
+            memory.append(memory_mb(server))
+            time.sleep(0.05)
+    assert searching.result() == 1
+    return (
+        f"Finding `{next(iter(query.values()))}` in one of {SEARCH_RECORDS:,} JSON records took "
+        f"{time.perf_counter() - started:.1f} s and at most {max(memory):.0f} MB. Meanwhile /healthz took "
+        f"{statistics.median(waits):.0f} ms (median) and at most {max(waits):.0f} ms."
     )
 
 
@@ -142,6 +188,9 @@ def main() -> None:
             for row, path in PAGES.items():
                 measure(sheet, row, server, address, partial(get, port, path))
         sheet.note(measure_tail(server, address, port))
+        asyncio.run(fill_haystack(address))
+        for query in SEARCHES:
+            sheet.note(measure_search(server, port, query))
         server.kill()
     text = f"{sheet.format()}\n* Measured on {describe_machine()}, at load average {os.getloadavg()[0]:.1f}."
     print(text)
