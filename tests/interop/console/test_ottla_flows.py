@@ -1,14 +1,18 @@
 """Logins, ACLs, the list of clients, share groups and outages."""
 
+import json
+
 import pytest
 from playwright.sync_api import expect
 
 from ottla.client import ClientProperties, TopicPartition
+from ottla.client.registry import RegistryClient, RegistrySettings, Schema
 from ottla.client.sync import Admin, Consumer, Producer, ShareConsumer
 from ottla.errors import TopicAuthorizationFailed
+from ottla.schemas.wire import frame
 from ottla.security.development import create_setup
-from tests.interop.console.actions import column, follow, row, submit
-from tests.support.web import serve_with_http, standalone_console
+from tests.interop.console.actions import HTML, column, follow, row, submit
+from tests.support.web import FREE, serve_with_http, standalone_console
 
 
 def client_settings(server, properties):
@@ -56,6 +60,36 @@ def test_logins_acls_and_failed_requests(page, tmp_path):
         expect(column(page, 1)).to_have_text(["admin"])
         submit(page, "Log out")
         expect(page.locator("h1")).to_have_text("Log in")
+
+
+def test_schemas_and_decoded_records_follow_the_visitors_acls(page, tmp_path):
+    setup = create_setup(tmp_path / "keys", port=0, password="secret")
+    fields = [{"name": "name", "type": "string"}, {"name": "age", "type": "int", "default": 0, "doc": HTML}]
+    with serve_with_http(tmp_path / "data", "--registry", FREE, settings=setup.server) as server:
+        url = server.wait_for_output(r"registry on (\S+)\n")[1]
+        registry = RegistryClient(url, settings=RegistrySettings(username="admin", password="secret"))
+        with Producer(server.address, cluster=client_settings(server, setup.client)) as producer:
+            for subject, count in (("people-value", 1), ("people-value", 2), ("private-value", 1)):
+                schema = Schema(json.dumps({"type": "record", "name": "Person", "fields": fields[:count]}))
+                producer.call(lambda _, new=(subject, schema): registry.register(*new))
+            producer.send("people", frame(2, b"\x0eM\xc3\xbcller\x54"))
+        page.goto(f"{server.url}/users/set")
+        submit(page, "Log in", {"User name": "admin", "Password": "secret"})
+        submit(page, "Save user", {"User name": "ann", "Password": "hidden-password"})
+        page.goto(f"{server.url}/acls/create")
+        submit(page, "Create ACL", {"Principal": "User:ann", "Resource name": "people"})
+        page.context.clear_cookies()
+
+        page.goto(f"{server.url}/topics/people?where=age>40")
+        submit(page, "Log in", {"User name": "ann", "Password": "hidden-password"})
+        page.get_by_text('{"name": "Müller", "age": 42}').click()
+        follow(page, "schema 2")
+        follow(page, "people-value")
+        follow(page, "Differences")
+        expect(page.locator("ins", has_text="injected")).to_be_visible()
+        expect(page.locator("#injected")).to_have_count(0)
+        page.goto(f"{server.url}/schemas")
+        expect(column(page, 1)).to_have_text(["people-value"])
 
 
 def test_share_group_lag_and_reset(page, console, admin, topic):
