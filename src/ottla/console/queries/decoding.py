@@ -25,7 +25,7 @@ from ottla.schemas.wire import unframe
 THREAD_BYTES: Final = 32 * 1024
 """Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
 MAX_DECODED_BYTES: Final = 4 * 1024 * 1024
-MAX_FAILED_IDS: Final = 100
+MAX_FAILED_IDS: Final = 25
 """Binary data may start like a schema id, and each such id costs a request to the registry."""
 
 
