@@ -16,6 +16,7 @@ PUBLIC_MODULES: Final = (
     "ottla.client",
     "ottla.client.sync",
     "ottla.client.admin",
+    "ottla.client.registry",
     "ottla.client.security",
     "ottla.client.errors",
     "ottla.client.serializers",

@@ -7,7 +7,7 @@
         cluster=properties.cluster_settings(),
     )
 
-To support another property, add a row to `PROPERTIES`.
+To support another property, add a row to `_KAFKA_PROPERTIES`, or for the schema registry to `PROPERTIES`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 from ottla.client.cluster import ClusterSettings
 from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
-from ottla.client.property_rules import superseded_by, why_unused
+from ottla.client.property_rules import REGISTRY_PREFIX, superseded_by, why_unused
 from ottla.client.validation import conform
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
@@ -34,8 +34,12 @@ if TYPE_CHECKING:
     from ottla.client.consumer.fetcher import FetchSettings
     from ottla.client.group.membership import GroupSettings
     from ottla.client.producer.producer import ProducerSettings
+    from ottla.client.registry.client import RegistryClient
+    from ottla.client.registry.settings import RegistrySettings
 
-Section = Literal["client", "security", "connection", "cluster", "producer", "fetch", "group"]
+Section = Literal[
+    "client", "security", "connection", "cluster", "producer", "fetch", "group", "registry", "registry access"
+]
 Parser = Callable[[str], object]
 """Converts a property's text. Raises `ValueError` with a message that is shown to the user."""
 
@@ -86,6 +90,21 @@ def _bootstrap(text: str) -> str:
     return text
 
 
+def _registry_url(text: str) -> str | None:
+    from ottla.client.registry.settings import parse_urls
+
+    return text if text and parse_urls(text) else None
+
+
+def _registry_login(name: str, parse: Parser = str) -> tuple[str, Property]:
+    return name, Property("registry access", parse, aliases=(REGISTRY_PREFIX + name,))
+
+
+def _registry_tls(name: str, row: Property) -> tuple[str, Property]:
+    aliases = tuple(REGISTRY_PREFIX + alias for alias in row.aliases)
+    return REGISTRY_PREFIX + name, Property("registry access", row.parse, aliases=aliases)
+
+
 def _offset_reset(text: str) -> str:
     from ottla.config.offset_reset import OffsetReset
 
@@ -117,7 +136,7 @@ _JAVA_ASSIGNORS: Final = {
     "CooperativeStickyAssignor": "cooperative-sticky",
 }
 
-PROPERTIES: Final[Mapping[str, Property]] = {
+_KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "bootstrap.servers": Property("client", _bootstrap, aliases=("metadata.broker.list",)),
     "security.protocol": Property("security", _choice("PLAINTEXT", *_SECURE_PROTOCOLS)),
     "enable.ssl.certificate.verification": Property("security", _FLAG),
@@ -206,6 +225,32 @@ PROPERTIES: Final[Mapping[str, Property]] = {
     "max.poll.interval.ms": Property("group", _integer(1)),
     "partition.assignment.strategy": Property("group", _assignors, "assignors"),
     "session.timeout.ms": Property("group", _integer(1)),
+}
+
+PROPERTIES: Final[Mapping[str, Property]] = {
+    **_KAFKA_PROPERTIES,
+    "schema.registry.url": Property("client", _registry_url),
+    "http.read.timeout.ms": Property("registry", _integer(1), "request_timeout_ms"),
+    "max.retries": Property("registry", _integer()),
+    "retries.wait.ms": Property("registry", _integer(), "retry_backoff_ms"),
+    "retries.max.wait.ms": Property("registry", _integer(), "retry_backoff_max_ms"),
+    **dict(_registry_tls(name, row) for name, row in _KAFKA_PROPERTIES.items() if "ssl." in name),
+    **dict(
+        [
+            _registry_login("basic.auth.credentials.source", _choice("URL", "USER_INFO", "SASL_INHERIT")),
+            _registry_login("basic.auth.user.info"),
+            _registry_login(
+                "bearer.auth.credentials.source", _choice("STATIC_TOKEN", "OAUTHBEARER", "SASL_OAUTHBEARER_INHERIT")
+            ),
+            _registry_login("bearer.auth.token"),
+            _registry_login("bearer.auth.issuer.endpoint.url"),
+            _registry_login("bearer.auth.client.id"),
+            _registry_login("bearer.auth.client.secret"),
+            _registry_login("bearer.auth.scope"),
+            _registry_login("bearer.auth.logical.cluster"),
+            _registry_login("bearer.auth.identity.pool.id"),
+        ]
+    ),
 }
 
 _ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
@@ -353,6 +398,22 @@ class ClientProperties:
             return GroupSettings(**fields) if defaults is None else replace(defaults, **fields)
         except ValueError as error:
             raise ConfigError(str(error)) from None
+
+    def registry_settings(self, defaults: RegistrySettings | None = None) -> RegistrySettings:
+        """Return a `RegistryClient`'s `settings`, from Confluent's properties. Raises `ConfigError`."""
+        from ottla.client.registry.configuration import apply_access
+        from ottla.client.registry.settings import RegistrySettings
+
+        settings = replace(defaults or RegistrySettings(), **self._fields("registry"))
+        access = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "registry access"}
+        return apply_access(settings, access, lambda: self.cluster_settings().connection.authenticate)
+
+    def registry_client(self, defaults: RegistrySettings | None = None) -> RegistryClient | None:
+        """Return a client for `schema.registry.url`, or None if that is not set. Raises `ConfigError`."""
+        from ottla.client.registry.client import RegistryClient
+
+        url = self.get("schema.registry.url")
+        return RegistryClient(url, settings=self.registry_settings(defaults)) if url else None
 
     def _fields(self, section: Section) -> dict[str, Any]:
         for warning in self._unlogged:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+REGISTRY_PREFIX: Final = "schema.registry."
+"""Before the name of a TLS property, it applies that to the schema registry."""
+
 _KEY: Final = ("ssl.key.location", "ssl.keystore.key")
 _CHAIN: Final = ("ssl.certificate.location", "ssl.keystore.certificate.chain")
 _ALTERNATIVES: Final = (
@@ -17,15 +20,21 @@ _PASSWORD_LOGIN: Final = ("sasl.username", "sasl.password")
 
 def superseded_by(source: Mapping[str, str]) -> Iterator[str]:
     """Yield the properties of earlier sources that give a credential of `source` in another form."""
-    for names in _ALTERNATIVES:
-        if any(map(source.get, names)):
-            yield from names
+    for prefix in ("", REGISTRY_PREFIX):
+        for names in _ALTERNATIVES:
+            if any(source.get(prefix + name) for name in names):
+                yield from (prefix + name for name in names)
+    if source.get("basic.auth.user.info") or source.get("bearer.auth.token"):
+        yield from ("basic.auth.user.info", "basic.auth.credentials.source")
+        yield from ("bearer.auth.token", "bearer.auth.credentials.source", "bearer.auth.issuer.endpoint.url")
     if "username" in source.get("sasl.jaas.config", ""):
         yield from _PASSWORD_LOGIN
 
 
 def why_unused(name: str, properties: Mapping[str, str]) -> str | None:
     """Complete the sentence "`name` has no effect", or return None if it has one."""
+    if name.startswith((REGISTRY_PREFIX, "basic.auth.", "bearer.auth.")):
+        return _why_unused_by_registry(name, properties)
     protocol = properties.get("security.protocol", "PLAINTEXT").upper()
     is_for_tokens = "oauthbearer" in name or name == "https.ca.location"
     if "ssl." in name and not protocol.endswith("SSL"):
@@ -41,6 +50,19 @@ def why_unused(name: str, properties: Mapping[str, str]) -> str | None:
         return "together with sasl.username and sasl.password" if all(map(properties.get, _PASSWORD_LOGIN)) else None
     files = (file for file, inline in (_KEY, _CHAIN) if name == inline and properties.get(file))
     return next((f"together with {file}" for file in files), None)
+
+
+def _why_unused_by_registry(name: str, properties: Mapping[str, str]) -> str | None:
+    url = properties.get("schema.registry.url", "")
+    if "ssl." in name and url and "https://" not in url.lower():
+        return "unless schema.registry.url starts with https://"
+    for credential, source, needed in (
+        ("basic.auth.user.info", "basic.auth.credentials.source", "USER_INFO"),
+        ("bearer.auth.token", "bearer.auth.credentials.source", "STATIC_TOKEN"),
+    ):
+        if name == credential and properties.get(source, needed).upper() != needed:
+            return f"with {source}={properties[source]}"
+    return None
 
 
 def _skips_verification(properties: Mapping[str, str]) -> bool:

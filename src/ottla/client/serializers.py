@@ -3,14 +3,54 @@
 from __future__ import annotations
 
 import json
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
+
+from ottla.records.record import Headers
 
 Serializer = Callable[[Any], "bytes | None"]
 """Called with a key or value that is not None."""
 
 Deserializer = Callable[[bytes], Any]
 """Called with the bytes of a key or value that is not None."""
+
+
+class PreparedSerializer(ABC):
+    """A serializer that needs I/O before a topic's first record, as one that uses a schema registry does."""
+
+    @abstractmethod
+    async def prepare(self, topic: str, *, is_key: bool) -> Serializer:
+        """Do the I/O. `send` raises any exception, and the next `send` tries again.
+
+        Args:
+            topic: The topic name.
+            is_key: Whether the function is for keys.
+
+        Returns:
+            A function that does not block. The producer keeps it for the topic.
+        """
+
+
+class PreparedDeserializer(ABC):
+    """A deserializer that needs I/O for some records. A consumer takes such a record only after the I/O succeeds."""
+
+    @abstractmethod
+    def prepared(self, data: bytes, headers: Headers, *, is_key: bool) -> Deserializer | None:
+        """Select the function for a key or value. This neither blocks nor raises.
+
+        Args:
+            data: The key or value.
+            headers: The record's headers.
+            is_key: Whether `data` is the key.
+
+        Returns:
+            The function, which raises if the data is bad, or None if `prepare` must run first.
+        """
+
+    @abstractmethod
+    async def prepare(self, data: bytes, headers: Headers, *, is_key: bool) -> None:
+        """Do the I/O for the same arguments. A poll raises any exception, and the next one tries the record again."""
 
 
 def serialize_text(text: str) -> bytes:

@@ -15,7 +15,9 @@ from ottla.client.properties import PROPERTIES, ClientProperties, canonical_name
 from ottla.config.properties import read_properties
 from ottla.config.redaction import hide_private_keys, may_be_secret
 
-_PUBLIC_SECURITY: Final = re.compile(r"security\.protocol|sasl\.mechanism|.*\.(username|location|type|algorithm)")
+_PUBLIC_SECURITY: Final = re.compile(
+    r"security\.protocol|sasl\.mechanism|.*\.(username|location|type|algorithm|source)"
+)
 
 
 @click.group()
@@ -76,7 +78,7 @@ def show(name: str, as_json: bool) -> None:
 
     def work() -> int:
         shown = {
-            key: hide_private_keys(value) if _is_public(canonical_name(key)) else None
+            key: hide_private_keys(value) if _is_public(canonical_name(key), value) else None
             for key, value in read_profile(name).items()
             if not may_be_secret(key)
         }
@@ -91,8 +93,10 @@ def show(name: str, as_json: bool) -> None:
     run_blocking(work)
 
 
-def _is_public(name: str) -> bool:
-    return name in PROPERTIES and (PROPERTIES[name].section != "security" or bool(_PUBLIC_SECURITY.fullmatch(name)))
+def _is_public(name: str, value: str) -> bool:
+    if name not in PROPERTIES or (name == "schema.registry.url" and "@" in value):
+        return False
+    return PROPERTIES[name].section not in ("security", "registry access") or bool(_PUBLIC_SECURITY.fullmatch(name))
 
 
 @profiles.command(epilog=examples("ottla profiles delete local"))

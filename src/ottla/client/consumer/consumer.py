@@ -31,11 +31,12 @@ from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_offsets
-from ottla.client.serializers import Deserializer
+from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import OffsetReset
@@ -78,8 +79,8 @@ class Consumer:
         settings: FetchSettings | None = None,
         auto_offset_reset: str | None = None,
         isolation_level: IsolationLevel | None = None,
-        key_deserializer: Deserializer | None = None,
-        value_deserializer: Deserializer | None = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
         group: GroupSettings | str | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
@@ -92,11 +93,11 @@ class Consumer:
         self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
         self._buffer = FetchBuffer()
         self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
+        plain = plain_deserializers(key_deserializer, value_deserializer)
+        self._preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
+        key, value = plain or (None, None)
         self._collector = FetchCollector(
-            self._buffer,
-            kick=self._fetcher.on_drained,
-            key_deserializer=key_deserializer,
-            value_deserializer=value_deserializer,
+            self._buffer, kick=self._fetcher.on_drained, key_deserializer=key, value_deserializer=value
         )
         self._group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
         self._group: GroupConsumer | None = None
@@ -121,6 +122,8 @@ class Consumer:
         """
         self._cluster.check_loop()
         self._is_closed = True
+        if self._preparations is not None:
+            self._preparations.cancel()
         self._buffer.wake()
         if self._group is not None and self._group.is_in_listener:
             self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
@@ -584,9 +587,12 @@ class Consumer:
             KafkaError: As for `next_batch`.
             Exception: A deserializer's exception, with the raw record as its `consumer_record` attribute. The position
                 stays at that record until the next poll, which continues after it. Seek to it to retry.
+            RegistryError: A deserializer cannot get the next record's schema for now. The next poll tries it again.
         """
         if deserialize is not True:
             deserialize = conform("deserialize", deserialize, bool)
+        if deserialize and self._preparations is not None:
+            return await self._poll(self._take_deserialized, timeout_ms)
         self._cluster.check_loop()
         self._collector.last_returned = None
         if not self._is_closed and (self._group is None or self._group.try_poll()):
@@ -607,14 +613,27 @@ class Consumer:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
         self._cluster.check_loop()
         self._collector.last_returned = None
-        if not self._is_closed and (self._group is None or self._group.try_poll()):
+        if self._preparations is None and not self._is_closed and (self._group is None or self._group.try_poll()):
             record = self._collector.take_record()
             if record is not None:  # as in `next_record`; a shared helper would cost a call per record
                 return record
-        record = await self._poll(self._collector.take_record, None, ends_on_close=True)
+        take = self._collector.take_record if self._preparations is None else self._take_deserialized
+        record = await self._poll(take, None, ends_on_close=True)
         if record is None:
             raise StopAsyncIteration
         return record
+
+    def _take_prepared(self) -> tuple[ConsumerRecord, Deserializers] | None:
+        assert self._preparations is not None
+        if self._preparations.is_waiting() or (row := self._collector.peek_record()) is None:
+            return None
+        functions = self._preparations.for_record(row.key, row.value, row.headers)
+        record = None if functions is None else self._collector.take_record(False)
+        return None if functions is None or record is None else (record, functions)
+
+    def _take_deserialized(self) -> ConsumerRecord | None:
+        taken = self._take_prepared()
+        return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
 
     async def _poll(
         self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
@@ -640,6 +659,11 @@ class Consumer:
                 raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
             change = self._buffer.wait_until(deadline)
             has_time = await (change if group is None else group.wait(change))
+
+
+async def next_prepared(consumer: Consumer, timeout_ms: int | None) -> tuple[ConsumerRecord, Deserializers] | None:
+    """Read a raw record once its `PreparedDeserializer`s are ready. For callers that run them themselves."""
+    return await consumer._poll(consumer._take_prepared, timeout_ms)
 
 
 def hold_position(consumer: Consumer) -> None:

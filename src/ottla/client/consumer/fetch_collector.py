@@ -13,6 +13,7 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.serializers import Deserializer
+from ottla.records.record import Record
 
 
 class OpenBatch:
@@ -83,8 +84,19 @@ class FetchCollector:
             self.forget(state)
         if not deserialize or (self._key_deserializer is None and self._value_deserializer is None):
             return record
+        return self.deserialize(record, self._key_deserializer, self._value_deserializer)
+
+    def peek_record(self) -> Record | None:
+        """Return what `take_record` would take next, without advancing. Raises a partition's error."""
+        opened = self._opened = self._opened or self._unpark() or self._open_next()
+        return None if opened is None else opened.batch.records[opened.index]
+
+    def deserialize(
+        self, record: ConsumerRecord, key: Deserializer | None, value: Deserializer | None
+    ) -> ConsumerRecord:
+        """Apply deserializers to the record that was taken last."""
         try:
-            return deserialized(record, self._key_deserializer, self._value_deserializer)
+            return deserialized(record, key, value)
         except Exception:
             self.hold_position()
             raise

@@ -31,7 +31,8 @@ from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batch import Delivery, PartitionQueue, ProducerBatch, RecordMetadata, Written
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.sender import Sender, SenderSettings
-from ottla.client.serializers import Serializer, as_bytes, checked
+from ottla.client.producer.serializing import TopicSerializers, split
+from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.validation import (
     NON_NEGATIVE,
     POSITIVE,
@@ -156,15 +157,18 @@ class Producer:
         bootstrap: str | Iterable[str],
         *,
         settings: ProducerSettings | None = None,
-        key_serializer: Serializer | None = None,
-        value_serializer: Serializer | None = None,
+        key_serializer: Serializer | PreparedSerializer | None = None,
+        value_serializer: Serializer | PreparedSerializer | None = None,
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
     ) -> None:
         self._settings = settings = settings or ProducerSettings()
-        self._key_serializer = checked(key_serializer)
-        self._value_serializer = checked(value_serializer)
+        (plain_key, prepared_key), (plain_value, prepared_value) = split(key_serializer), split(value_serializer)
+        self._key_serializer = checked(plain_key)
+        self._value_serializer = checked(plain_value)
+        is_plain = prepared_key is None and prepared_value is None
+        self._topic_serializers = None if is_plain else TopicSerializers(prepared_key, prepared_value)
         self._partitioner = partitioner
         self._clock = clock or SystemClock()
         self._cluster = Cluster(bootstrap, cluster, creates_topics=True)
@@ -308,6 +312,7 @@ class Producer:
             BufferFull: No buffer space became free in time.
             RuntimeError: The producer is transactional and no transaction is open.
             KafkaError: The producer is closed, or it or its transaction has failed.
+            Exception: A serializer failed, for example with `RegistryError`. The record is not sent.
         """
         self._cluster.check_loop()
         transactions = self._transactions
@@ -315,6 +320,8 @@ class Producer:
         try:
             if self._sender.is_woken:
                 await asyncio.sleep(0)  # let the sender run even if the application never yields
+            if self._topic_serializers is not None:
+                key, value = await self._topic_serializers.apply(topic, key, value)
             queues = self._topics.get(topic)
             if queues is None or queues.info is not self._cluster.topics.get(topic):
                 queues = await self._queues_of(topic)
@@ -570,6 +577,11 @@ class Producer:
             self._failed.append(batch)
             if len(self._failed) > MAX_FAILED_BATCHES:
                 self._unreported = self._failed.popleft().unreported_error
+
+
+def topic_serializers(producer: Producer) -> TopicSerializers | None:
+    """Return the serializers that need preparation. For callers that run them themselves."""
+    return producer._topic_serializers
 
 
 async def partition_count(producer: Producer, topic: str) -> int:

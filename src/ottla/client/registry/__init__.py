@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from ottla.client.registry.decoder import Decoded, RecordDecoder, Undecoded
     from ottla.client.registry.errors import RegistryError, RegistryUnavailable
     from ottla.client.registry.model import RegisteredSchema, Schema, SubjectVersion, Verdict
+    from ottla.client.registry.serializers import RegistryDeserializer, RegistrySerializer, SubjectStrategy
     from ottla.client.registry.settings import RegistrySettings
 
 __all__ = [
@@ -25,11 +26,14 @@ __all__ = [
     "Reference",
     "RegisteredSchema",
     "RegistryClient",
+    "RegistryDeserializer",
     "RegistryError",
+    "RegistrySerializer",
     "RegistrySettings",
     "RegistryUnavailable",
     "Schema",
     "SchemaType",
+    "SubjectStrategy",
     "SubjectVersion",
     "Undecoded",
     "Verdict",
@@ -40,10 +44,13 @@ _MODULES: Final = {
     "RecordDecoder": "decoder",
     "RegisteredSchema": "model",
     "RegistryClient": "client",
+    "RegistryDeserializer": "serializers",
     "RegistryError": "errors",
+    "RegistrySerializer": "serializers",
     "RegistrySettings": "settings",
     "RegistryUnavailable": "errors",
     "Schema": "model",
+    "SubjectStrategy": "serializers",
     "SubjectVersion": "model",
     "Undecoded": "decoder",
     "Verdict": "model",

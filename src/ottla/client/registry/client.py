@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from urllib.parse import quote
 
 from ottla.client.registry.cache import Cache
@@ -15,11 +15,13 @@ from ottla.client.registry.model import RegisteredSchema, Schema, SubjectVersion
 from ottla.client.registry.settings import RegistrySettings, parse_urls
 from ottla.client.validation import checked_arguments, conform
 from ottla.schemas.extra import require_extra
+from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
 from ottla.schemas.model import InvalidSchema, ParsedSchema, Source
 
+if TYPE_CHECKING:
+    from ottla.schemas.shapes import Shape
+
 LATEST: Final = "latest"
-MAX_REFERENCES: Final = 1_000
-MAX_REFERENCE_DEPTH: Final = 100
 
 T = TypeVar("T")
 ReadySchema = tuple[Schema, ParsedSchema]
@@ -55,7 +57,7 @@ class RegistryClient:
         self.settings = settings or RegistrySettings()
         self._transport = Transport(endpoints, self.settings)
         self._schemas: Cache[tuple[int | str, str | None], Schema] = Cache(self.settings.cache_capacity)
-        self._parsed: Cache[tuple[Schema, str], ParsedSchema] = Cache(self.settings.cache_capacity)
+        self._parsed: Cache[tuple[Schema, str, bool], tuple[Source, ParsedSchema]] = Cache(self.settings.cache_capacity)
 
     def __repr__(self) -> str:
         return f"RegistryClient({self.url!r})"
@@ -159,12 +161,13 @@ class RegistryClient:
         """
         return await self._call(_list_of(int), "GET", f"{_versions_path(subject, version)}/referencedby")
 
-    async def parse(self, schema: Schema, *, subject: str | None = None) -> ParsedSchema:
+    async def parse(self, schema: Schema, *, subject: str | None = None, registered: bool = True) -> ParsedSchema:
         """Fetch a schema's references, and parse it in a thread. The result is cached.
 
         Args:
             schema: The schema, which need not be registered.
             subject: Its subject or context, to which references without a context belong.
+            registered: Tolerate faults that some registries accept, such as invalid defaults.
 
         Returns:
             An object that encodes and decodes values.
@@ -172,12 +175,14 @@ class RegistryClient:
         Raises:
             InvalidSchema: The schema is malformed, or its references are cyclic or too many.
         """
-        context = context_of(subject or "")
+        return (await self._load(schema, context_of(subject or ""), registered))[1]
 
-        async def load() -> ParsedSchema:
-            return await asyncio.to_thread(_parse, await self._resolve(schema, context, {}, ()))
+    async def _load(self, schema: Schema, context: str, registered: bool) -> tuple[Source, ParsedSchema]:
+        async def load() -> tuple[Source, ParsedSchema]:
+            source = await self._resolve(schema, context, {}, ())
+            return source, await asyncio.to_thread(_parse, source, registered)
 
-        return await self._parsed.load((schema, context), load)
+        return await self._parsed.load((schema, context, registered), load)
 
     async def _resolve(
         self, schema: Schema, context: str, known: dict[SubjectVersion, Source], chain: Sequence[SubjectVersion]
@@ -355,14 +360,21 @@ class RegistryClient:
 def cached_schema(registry: RegistryClient, schema_id: int | str, context: str | None) -> ReadySchema | None:
     """Return the schema that a record names, if that needs no request."""
     schema = registry._schemas.get((schema_id, context))
-    parsed = None if schema is None else registry._parsed.get((schema, context or ""))
-    return None if schema is None or parsed is None else (schema, parsed)
+    parsed = None if schema is None else registry._parsed.get((schema, context or "", True))
+    return None if schema is None or parsed is None else (schema, parsed[1])
 
 
 async def load_schema(registry: RegistryClient, schema_id: int | str, context: str | None) -> ReadySchema:
     """Fetch and parse the schema that a record names. Raises `RegistryError` or `InvalidSchema`."""
     schema = await registry.schema(schema_id, subject=context)
     return schema, await registry.parse(schema, subject=context)
+
+
+async def load_shape(registry: RegistryClient, schema: Schema, subject: str | None, message: str | None) -> Shape:
+    """Return the outline of a schema's values. Raises `RegistryError`, `InvalidSchema` or `InvalidValue`."""
+    from ottla.schemas.shapes import shape_of
+
+    return shape_of(*await registry._load(schema, context_of(subject or ""), True), message)
 
 
 def context_prefix(name: str | None) -> str | None:
@@ -377,10 +389,13 @@ def context_of(subject: str) -> str:
     return f":{name}:" if subject.startswith(":.") and colon else ""
 
 
-def _parse(source: Source) -> ParsedSchema:
+def _parse(source: Source, registered: bool) -> ParsedSchema:
     from ottla.schemas.parsing import parse
 
-    return parse(source)
+    try:
+        return parse(source, registered=registered)
+    except OSError as error:  # not the schema's fault
+        raise RegistryError(f"cannot run the Protobuf compiler: {error}") from error
 
 
 def _list_of(kind: type[T]) -> Callable[[Any], list[T]]:

@@ -43,6 +43,16 @@ class _Failure(NamedTuple):
     until: float
 
 
+def named_schema(
+    data: bytes, headers: Iterable[tuple[str, bytes | None]], is_key: bool
+) -> tuple[int | str, bytes] | None:
+    """Return the id or GUID that a key or value names, and its payload. Raises `InvalidValue` for a bad header."""
+    framed = unframe(data, headers, is_key=is_key)
+    if framed is None or not (framed.guid or 0 < (framed.id or 0) <= INT32_MAX):  # such as a small 64-bit number
+        return None
+    return framed.guid or framed.id or 0, framed.payload
+
+
 @checked_arguments
 class RecordDecoder:
     """Decodes any record with the schema that it names.
@@ -84,18 +94,18 @@ class RecordDecoder:
             The value, or the reason why there is none.
         """
         try:
-            framed = None if data is None else unframe(data, headers, is_key=is_key)
+            named = None if data is None else named_schema(data, headers, is_key)
         except InvalidValue as error:
             return Undecoded(str(error))
-        if framed is None or not (framed.guid or 0 < (framed.id or 0) <= INT32_MAX):  # such as a small 64-bit number
+        if named is None:
             return Undecoded(NO_SCHEMA_ID)
-        schema_id = framed.guid or framed.id or 0
+        schema_id, payload = named
         found = cached_schema(self._registry, schema_id, self._context) or await self._load(schema_id)
         if isinstance(found, _Failure):
             return Undecoded(found.reason, schema_id)
         schema, parsed = found
         try:
-            return Decoded(parsed.decode(framed.payload, as_json=True), schema_id, schema.type)
+            return Decoded(parsed.decode(payload, as_json=True), schema_id, schema.type)
         except InvalidValue as error:
             return Undecoded(f"it does not match schema {schema_id}: {error}", schema_id)
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from http import HTTPStatus
+from typing import Final
+
+INVALID_SCHEMA: Final = 42201
 
 
 class RegistryError(Exception):

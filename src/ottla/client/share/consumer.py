@@ -20,13 +20,16 @@ from typing import Final, Self
 
 from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
-from ottla.client.serializers import Deserializer
+from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareMember
-from ottla.client.share.records import Deserializers, ShareRecord
+from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType
+
+_Taken = tuple[list[ShareRecord], list[Deserializers]]
 
 _log = logging.getLogger(__name__)
 
@@ -58,8 +61,8 @@ class ShareConsumer:
         bootstrap: str | Iterable[str],
         *,
         group: str,
-        key_deserializer: Deserializer | None = None,
-        value_deserializer: Deserializer | None = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
         cluster: ClusterSettings | None = None,
     ) -> None:
         if not group.strip():
@@ -67,7 +70,9 @@ class ShareConsumer:
         self._cluster = Cluster(bootstrap, cluster)
         self._member = ShareMember(self._cluster, group)
         self._locks = self._member.locks
-        self._deserializers = Deserializers(key_deserializer, value_deserializer)
+        self._deserializers = plain_deserializers(key_deserializer, value_deserializer) or Preparations(
+            key_deserializer, value_deserializer, self._locks.changed.set
+        )
         self._closing: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -83,6 +88,8 @@ class ShareConsumer:
         """Release unacknowledged records, leave the group and disconnect. Iteration ends in all tasks."""
         self._cluster.check_loop()
         self._closing = self._closing or asyncio.create_task(self._shut_down())
+        if isinstance(self._deserializers, Preparations):
+            self._deserializers.cancel()
         self._locks.changed.set()
         await asyncio.shield(self._closing)
 
@@ -142,14 +149,12 @@ class ShareConsumer:
             NotAssigned: The consumer has not subscribed.
             ValueError: `max_records` is not positive.
             Exception: A deserializer failed. The raw record, `error.consumer_record`, is locked and can be rejected.
+            RegistryError: A deserializer cannot get the next record's schema for now. The next poll tries it again.
         """
-        max_records = conform("max_records", max_records, int)
-        if max_records < 1:
-            raise ValueError(f"max_records must be at least 1, not {max_records}")
-        raw = await self._poll(max_records, poll_timeout_ms(timeout_ms))
+        raw, deserializers = await next_raw(self, timeout_ms, max_records)
         records: list[ShareRecord] = []
         try:
-            records = self._deserializers.apply(raw)
+            records = deserialize_all(raw, deserializers)
         finally:
             self._locks.put_back(raw[len(records) or 1 :])
         return records
@@ -178,7 +183,7 @@ class ShareConsumer:
                 raise
             raise StopAsyncIteration from None
 
-    async def _poll(self, max_records: int, timeout_ms: int | None) -> list[ShareRecord]:
+    async def _poll(self, max_records: int, timeout_ms: int | None) -> _Taken:
         """Nothing is awaited after records are taken, so cancellation cannot drop them."""
         self._check_open()
         if not self._member.membership.topics:
@@ -188,11 +193,11 @@ class ShareConsumer:
         self._locks.deadlines.append(deadline)
         try:
             async with asyncio.timeout(None if timeout_ms is None else max(1, timeout_ms) / 1000):
-                while not (records := self._take(max_records)):
+                while not (taken := self._take(max_records))[0]:
                     self._locks.changed.clear()
                     self._member.wake_sessions()
                     await self._locks.changed.wait()
-                return records
+                return taken
         except TimeoutError:
             pass
         finally:
@@ -200,7 +205,7 @@ class ShareConsumer:
             self._locks.deadlines.remove(deadline)
         return await self._take_last_response(max_records, deadline)
 
-    async def _take_last_response(self, max_records: int, deadline: float) -> list[ShareRecord]:
+    async def _take_last_response(self, max_records: int, deadline: float) -> _Taken:
         """Wait for the fetches that ended with the poll, since the broker may have locked records for it."""
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_RESPONSE_SECONDS):
@@ -209,12 +214,22 @@ class ShareConsumer:
                     await self._locks.changed.wait()
         return self._take(max_records)
 
-    def _take(self, max_records: int) -> list[ShareRecord]:
+    def _take(self, max_records: int) -> _Taken:
         self._check_open()
         if self._member.fatal_error is not None:
             raise self._member.fatal_error
         self._member.check_connections()
-        return self._locks.take(max_records)
+        if isinstance(self._deserializers, Deserializers):
+            records = self._locks.take(max_records)
+            return records, [self._deserializers] * len(records)
+        records = [] if self._deserializers.is_waiting() else self._locks.take(max_records)
+        prepared = []
+        for record in records:
+            if (functions := self._deserializers.for_record(record.key, record.value, record.headers)) is None:
+                break
+            prepared.append(functions)
+        self._locks.put_back(records[len(prepared) :])  # their locks are renewed while they wait
+        return records[: len(prepared)], prepared
 
     @hot_path
     def put_back(self, *records: ShareRecord) -> None:
@@ -306,6 +321,14 @@ class ShareConsumer:
         if lost:
             cause = next(iter(failed.values()), None)
             raise _lock_lost(kind.name.lower(), lost, cause) from cause
+
+
+async def next_raw(consumer: ShareConsumer, timeout_ms: int | None, max_records: int) -> _Taken:
+    """Acquire records, and return them with the deserializers of each. For callers that run those themselves."""
+    max_records = conform("max_records", max_records, int)
+    if max_records < 1:
+        raise ValueError(f"max_records must be at least 1, not {max_records}")
+    return await consumer._poll(max_records, poll_timeout_ms(timeout_ms))
 
 
 def _check_records(records: Iterable[object]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, cast
 
+from ottla.client.deserializing import Deserializers
 from ottla.client.serializers import Deserializer
 from ottla.errors import KafkaError
 from ottla.protocol.messages.share_fetch import PartitionData
@@ -58,26 +59,23 @@ def read_acquired(topic: str, row: PartitionData) -> Acquired:
     return Acquired(records, gaps, corrupt, reader.problem.error if corrupt and reader.problem else None)
 
 
-class Deserializers(NamedTuple):
-    key: Deserializer | None
-    value: Deserializer | None
-
-    def apply(self, records: Sequence[ShareRecord]) -> list[ShareRecord]:
-        """Convert records up to the first that fails. Raises that one's exception only if no record precedes it."""
-        if self.key is None and self.value is None:
-            return list(records)
-        converted: list[ShareRecord] = []
-        for record in records:
-            try:
-                key, value = _convert(self.key, record.key), _convert(self.value, record.value)
-            except Exception as error:
-                if converted:
-                    break
-                vars(error)["consumer_record"] = record
-                error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
-                raise
-            converted.append(record._replace(key=key, value=value))
-        return converted
+def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Deserializers]) -> list[ShareRecord]:
+    """Convert records up to the first that fails. Raises that one's exception only if no record precedes it."""
+    converted: list[ShareRecord] = []
+    for record, (for_key, for_value) in zip(records, deserializers, strict=True):
+        if for_key is None and for_value is None:
+            converted.append(record)
+            continue
+        try:
+            key, value = _convert(for_key, record.key), _convert(for_value, record.value)
+        except Exception as error:
+            if converted:
+                break
+            vars(error)["consumer_record"] = record
+            error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
+            raise
+        converted.append(record._replace(key=key, value=value))
+    return converted
 
 
 def _convert(deserializer: Deserializer | None, data: bytes | None) -> Any:

@@ -23,7 +23,8 @@ from ottla.lazy_exports import lazy_exports
 
 if TYPE_CHECKING:
     from ottla.client.sync.admin import Admin
+    from ottla.client.sync.registry import RegistryClient
 
-__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "ShareConsumer", "shared_loop"]
+__all__ = ["Admin", "Consumer", "LoopThread", "Producer", "RegistryClient", "ShareConsumer", "shared_loop"]
 
-__getattr__ = lazy_exports(__name__, {"Admin": "admin"})
+__getattr__ = lazy_exports(__name__, {"Admin": "admin", "RegistryClient": "registry"})

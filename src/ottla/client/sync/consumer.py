@@ -15,10 +15,11 @@ from ottla.client.cluster import ClusterSettings
 from ottla.client.consumer import consumer as async_consumer
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized
+from ottla.client.deserializing import Deserializers, plain_deserializers
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.loop_thread import CallbackQueue, shared_loop
-from ottla.client.serializers import Deserializer
+from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.sync.base import Client, blocking, opened
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, real_monotonic
@@ -69,16 +70,15 @@ class Consumer(Client[async_consumer.Consumer]):
         settings: FetchSettings | None = None,
         auto_offset_reset: str | None = None,
         isolation_level: IsolationLevel | None = None,
-        key_deserializer: Deserializer | None = None,
-        value_deserializer: Deserializer | None = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
         group: GroupSettings | str | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
         on_retry: Callable[[KafkaError], object] | None = None,
     ) -> None:
         self._loop = shared_loop()
-        self._key_deserializer = key_deserializer
-        self._value_deserializer = value_deserializer
+        self._deserializers = plain_deserializers(key_deserializer, value_deserializer)
         self._callbacks = CallbackQueue()
         self._poll_lock = threading.RLock()
         self._is_closing = False
@@ -157,8 +157,15 @@ class Consumer(Client[async_consumer.Consumer]):
         poll = partial(self._target.next_record, deserialize=False)
         if not conform("deserialize", deserialize, bool):
             return self._poll(poll, timeout_ms, lambda record: record)
+        functions = self._deserializers or Deserializers(None, None)
+
+        async def poll_prepared(timeout_ms: int | None) -> ConsumerRecord | None:
+            nonlocal functions
+            record, functions = await async_consumer.next_prepared(self._target, timeout_ms) or (None, functions)
+            return record
+
         return self._poll(
-            poll, timeout_ms, lambda record: deserialized(record, self._key_deserializer, self._value_deserializer)
+            poll if self._deserializers else poll_prepared, timeout_ms, lambda record: deserialized(record, *functions)
         )
 
     def batches(self) -> Iterator[ConsumerBatch]:

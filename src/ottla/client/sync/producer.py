@@ -16,7 +16,8 @@ from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.batch import Delivery, RecordMetadata, Written, discard_acknowledged
 from ottla.client.producer.producer import ProducerSettings
-from ottla.client.serializers import Serializer, as_bytes, checked
+from ottla.client.producer.serializing import Serialized
+from ottla.client.serializers import PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import Clock
@@ -114,16 +115,18 @@ class Producer(Client[async_producer.Producer]):
         bootstrap: str | Iterable[str],
         *,
         settings: ProducerSettings | None = None,
-        key_serializer: Serializer | None = None,
-        value_serializer: Serializer | None = None,
+        key_serializer: Serializer | PreparedSerializer | None = None,
+        value_serializer: Serializer | PreparedSerializer | None = None,
         partitioner: Partitioner | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
     ) -> None:
         self._loop = shared_loop()
         self._partitioner = partitioner
-        self._key_serializer = checked(key_serializer)
-        self._value_serializer = checked(value_serializer)
+        self._serializers = {
+            is_key: None if isinstance(given, PreparedSerializer) else checked(given)
+            for is_key, given in ((True, key_serializer), (False, value_serializer))
+        }
         self._target = self._loop.run(
             opened(
                 async_producer.Producer,
@@ -173,7 +176,8 @@ class Producer(Client[async_producer.Producer]):
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
         """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
-        key, value = _serialize(self._key_serializer, key), _serialize(self._value_serializer, value)
+        key = None if key is None else _serialize(self._serializer(topic, is_key=True), key)
+        value = None if value is None else _serialize(self._serializer(topic, is_key=False), value)
         headers = as_headers(headers) if headers else ()
         if partition is None and self._partitioner is not None:
             count = self._loop.run(async_producer.partition_count(self._target, topic))
@@ -206,12 +210,19 @@ class Producer(Client[async_producer.Producer]):
             raise wrong_type("values", values, "a list of values; use `send` for a single one")
         feed = _Feed(self._loop, self._target, conform("topic", topic, str))
         try:
-            count = feed.extend(values, self._value_serializer, self._partitioner)
+            count = feed.extend(values, self._serializer(topic, is_key=False), self._partitioner)
         except Exception:
             self._loop.run(feed.finish())
             raise
         self._loop.run(feed.finish())
         return count
+
+    def _serializer(self, topic: str, *, is_key: bool) -> Serializer:
+        if (plain := self._serializers[is_key]) is not None:
+            return plain
+        serializers = async_producer.topic_serializers(self._target)
+        assert serializers is not None
+        return serializers.prepared(topic, is_key) or self._loop.run(serializers.prepare(topic, is_key))
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -234,20 +245,17 @@ class Producer(Client[async_producer.Producer]):
 
 
 def _choose(partitioner: Partitioner, topic: str, key: bytes | None, value: bytes | None, count: int) -> int:
-    key, value = key and bytes(key), value and bytes(value)  # without the `_Serialized` marker
+    key, value = key and bytes(key), value and bytes(value)  # without the `Serialized` marker
     return operator.index(partitioner(topic, key, value, count))
-
-
-class _Serialized(bytes):
-    """Data serialized on the calling thread. Values sent through `Producer.call` still need the serializer."""
 
 
 def _serialize(serializer: Serializer, value: object) -> bytes | None:
     data = None if value is None else serializer(value)
-    return data if data is None or serializer is as_bytes else _Serialized(data)
+    return data if data is None or serializer is as_bytes else Serialized(data)
 
 
-def _unless_serialized(serializer: Serializer | None) -> Serializer | None:
-    if serializer is None:
-        return None
-    return lambda value: bytes(value) if isinstance(value, _Serialized) else serializer(value)
+def _unless_serialized(serializer: Serializer | PreparedSerializer | None) -> Serializer | PreparedSerializer | None:
+    """Values sent through `Producer.call` still need the serializer."""
+    if serializer is None or isinstance(serializer, PreparedSerializer):
+        return serializer
+    return lambda value: bytes(value) if isinstance(value, Serialized) else serializer(value)

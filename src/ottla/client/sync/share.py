@@ -6,11 +6,12 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from ottla.client.cluster import ClusterSettings
+from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.loop_thread import shared_loop
-from ottla.client.serializers import Deserializer
+from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share import consumer as async_share
-from ottla.client.share.records import Deserializers, ShareRecord
+from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.sync.base import Client, blocking, opened, within
 from ottla.client.validation import checked_arguments, hot_path
 
@@ -29,14 +30,22 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
         bootstrap: str | Iterable[str],
         *,
         group: str,
-        key_deserializer: Deserializer | None = None,
-        value_deserializer: Deserializer | None = None,
+        key_deserializer: Deserializer | PreparedDeserializer | None = None,
+        value_deserializer: Deserializer | PreparedDeserializer | None = None,
         cluster: ClusterSettings | None = None,
     ) -> None:
         self._loop = shared_loop()
-        self._deserializers = Deserializers(key_deserializer, value_deserializer)
         self._is_closing = False
-        self._target = self._loop.run(opened(async_share.ShareConsumer, bootstrap, group=group, cluster=cluster))
+        self._target = self._loop.run(
+            opened(
+                async_share.ShareConsumer,
+                bootstrap,
+                group=group,
+                key_deserializer=key_deserializer,
+                value_deserializer=value_deserializer,
+                cluster=cluster,
+            )
+        )
 
     start = blocking(async_share.ShareConsumer.start)
     subscribe = blocking(async_share.ShareConsumer.subscribe)
@@ -53,18 +62,20 @@ class ShareConsumer(Client[async_share.ShareConsumer]):
         """Blocking form of `ottla.client.ShareConsumer.next_batch`."""
         self._loop.check_usable()
         raw: list[ShareRecord] = []
+        deserializers: list[Deserializers] = []
         is_abandoned = False
 
         async def take() -> None:
-            taken = await self._target.next_batch(timeout_ms, max_records=max_records)
+            taken, functions = await async_share.next_raw(self._target, timeout_ms, max_records)
             if is_abandoned:
                 self._target.put_back(*taken)
             else:
                 raw.extend(taken)
+                deserializers.extend(functions)
 
         try:
             self._loop.run(take())
-            records = self._deserializers.apply(raw)
+            records = deserialize_all(raw, deserializers)
         except BaseException as error:
             is_abandoned = True
             kept = 1 if hasattr(error, "consumer_record") else 0

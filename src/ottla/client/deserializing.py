@@ -1,0 +1,75 @@
+"""Runs the I/O of `PreparedDeserializer`s beside a consumer's polls, so that no record is taken before it is ready."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ottla.client.serializers import Deserializer, PreparedDeserializer
+from ottla.records.record import Headers
+
+
+class Deserializers(NamedTuple):
+    """The functions for one record's key and value."""
+
+    key: Deserializer | None
+    value: Deserializer | None
+
+
+class Preparations:
+    """One consumer's deserializers, of which at least one needs preparation. `wake` is called when that has ended."""
+
+    def __init__(
+        self,
+        key: Deserializer | PreparedDeserializer | None,
+        value: Deserializer | PreparedDeserializer | None,
+        wake: Callable[[], None],
+    ) -> None:
+        self._key = key
+        self._value = value
+        self._wake = wake
+        self._task: asyncio.Task[None] | None = None
+
+    def is_waiting(self) -> bool:
+        """Return whether a preparation is under way. Raises, once, the error of one that failed."""
+        if self._task is not None and self._task.done():
+            task, self._task = self._task, None
+            task.result()
+        return self._task is not None
+
+    def for_record(self, key: bytes | None, value: bytes | None, headers: Headers) -> Deserializers | None:
+        """Return a record's deserializers, or start to prepare one and return None."""
+        found: list[Deserializer | None] = []
+        for given, data, is_key in ((self._key, key, True), (self._value, value, False)):
+            if not isinstance(given, PreparedDeserializer):
+                found.append(given)
+            elif data is None:
+                found.append(None)
+            elif (function := given.prepared(data, headers, is_key=is_key)) is not None:
+                found.append(function)
+            else:
+                self._task = asyncio.create_task(given.prepare(data, headers, is_key=is_key))
+                self._task.add_done_callback(self._on_done)
+                return None
+        return Deserializers(*found)
+
+    def cancel(self) -> None:
+        """Stop a preparation, because the consumer is closing."""
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled():
+            task.exception()  # it is not a fault if no poll follows
+        self._wake()
+
+
+def plain_deserializers(
+    key: Deserializer | PreparedDeserializer | None, value: Deserializer | PreparedDeserializer | None
+) -> Deserializers | None:
+    """Return the functions for all records, or None if a deserializer needs preparation."""
+    if isinstance(key, PreparedDeserializer) or isinstance(value, PreparedDeserializer):
+        return None
+    return Deserializers(key, value)

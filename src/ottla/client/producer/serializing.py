@@ -1,0 +1,76 @@
+"""Applies a producer's `PreparedSerializer`s, without letting a record overtake one that waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from ottla.client.serializers import PreparedSerializer, Serializer, checked
+from ottla.client.validation import conform
+
+
+class Serialized(bytes):
+    """Data that the blocking producer has already serialized, on the calling thread."""
+
+
+class TopicSerializers:
+    """The functions of a key's and a value's serializer, for each topic. None stands for a plain serializer."""
+
+    def __init__(self, key: PreparedSerializer | None, value: PreparedSerializer | None) -> None:
+        self._given = {True: key, False: value}
+        self._prepared: dict[tuple[str, bool], Serializer] = {}
+        self._last_waiting: dict[str, asyncio.Future[None]] = {}
+
+    def prepared(self, topic: str, is_key: bool) -> Serializer | None:
+        """Return the function for a topic's keys or values, if `prepare` has succeeded."""
+        return self._prepared.get((topic, is_key))
+
+    async def prepare(self, topic: str, is_key: bool) -> Serializer:
+        """Return the function for a topic's keys or values. Raises the serializer's exception."""
+        given = self._given[is_key]
+        assert given is not None
+        function = checked(await given.prepare(conform("topic", topic, str), is_key=is_key))
+        return self._prepared.setdefault((topic, is_key), function)
+
+    async def apply(self, topic: str, key: Any, value: Any) -> list[Any]:
+        """Return the key and the value. One that has a plain serializer is unchanged."""
+        fields = [(True, key), (False, value)]
+        missing = [
+            is_key
+            for is_key, data in fields
+            if data is not None and self._given[is_key] is not None and (topic, is_key) not in self._prepared
+        ]
+        if missing or topic in self._last_waiting:
+            await self._prepare_in_order(topic, missing)
+        return [self._serialize(topic, is_key, data) for is_key, data in fields]
+
+    def _serialize(self, topic: str, is_key: bool, data: Any) -> Any:
+        if data is None or self._given[is_key] is None:
+            return data
+        return bytes(data) if type(data) is Serialized else self._prepared[topic, is_key](data)
+
+    async def _prepare_in_order(self, topic: str, missing: list[bool]) -> None:
+        """A tombstone needs no preparation, but must follow the values that concurrent tasks sent before it."""
+        earlier = self._last_waiting.get(topic)
+        own = self._last_waiting[topic] = asyncio.get_running_loop().create_future()
+
+        def finish(_: object = None) -> None:
+            own.set_result(None)
+            if self._last_waiting.get(topic) is own:
+                del self._last_waiting[topic]
+
+        try:
+            for is_key in missing:
+                await self.prepare(topic, is_key)
+            if earlier is not None:
+                await asyncio.shield(earlier)
+        finally:
+            if earlier is None or earlier.done():
+                finish()
+            else:
+                earlier.add_done_callback(finish)
+
+
+def split(serializer: Serializer | PreparedSerializer | None) -> tuple[Serializer | None, PreparedSerializer | None]:
+    """Return a serializer as the first item if it is a plain function, and otherwise as the second."""
+    return (None, serializer) if isinstance(serializer, PreparedSerializer) else (serializer, None)

@@ -1,0 +1,201 @@
+"""Serializers for keys and values in Confluent's wire format: a zero byte, the schema's id and the payload."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from ottla.client.registry.cache import Cache
+from ottla.client.registry.client import RegistryClient, context_prefix, load_schema, load_shape
+from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
+from ottla.client.registry.errors import RegistryError
+from ottla.client.registry.model import Schema
+from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
+from ottla.client.validation import checked_arguments, hot_path
+from ottla.clock import Clock, SystemClock
+from ottla.records.record import Headers
+from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema
+from ottla.schemas.wire import frame
+
+RETRY_AFTER_SECONDS: Final = 30.0
+
+
+class SubjectStrategy(StrEnum):
+    """How a subject is named: `TOPIC-value` or `TOPIC-key`, the record's full name, or `TOPIC-RECORD`."""
+
+    TOPIC = "topic"
+    RECORD = "record"
+    TOPIC_RECORD = "topic_record"
+
+
+@dataclass(frozen=True, slots=True)
+class Encoding:
+    """A registered schema as a function from a value to a record's bytes."""
+
+    subject: str
+    schema_id: int
+    schema: Schema
+    encode: Callable[[Any], bytes]
+
+    def __call__(self, value: Any) -> bytes:
+        return frame(self.schema_id, self.encode(value))
+
+
+@checked_arguments
+class RegistrySerializer(PreparedSerializer):
+    """A producer's `key_serializer` or `value_serializer`. It needs the registry only for a topic's first record.
+
+    `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be
+    registered or found. Records that were sent before are not affected.
+
+    Args:
+        registry: The registry.
+        schema: The schema to write. None uses a version that the subject already has.
+        subject: The subject. By default `strategy` names it.
+        strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name.
+        auto_register: Register `schema` if the subject lacks it. If False, it is only looked up.
+        version: Write with this version of the subject: a number, or "latest", the default without `schema`.
+        normalize: Register or look up the schema's normal form.
+        message: The name of a Protobuf message other than the first.
+        from_json: Values are as `json.loads` returns them, with text for dates, decimals and bytes.
+
+    Raises:
+        ValueError: The strategy needs a schema.
+    """
+
+    def __init__(
+        self,
+        registry: RegistryClient,
+        schema: Schema | None = None,
+        *,
+        subject: str | None = None,
+        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        auto_register: bool = True,
+        version: int | str | None = None,
+        normalize: bool = False,
+        message: str | None = None,
+        from_json: bool = False,
+    ) -> None:
+        if strategy is not SubjectStrategy.TOPIC and (schema is None or subject is not None):
+            raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
+        if isinstance(version, str) and version != "latest":
+            raise ValueError(f"version is {version!r}; expected an integer or 'latest'")
+        self._registry = registry
+        self._schema = schema
+        self._subject = subject
+        self._strategy = strategy
+        self._auto_register = auto_register
+        self._version = version
+        self._normalize = normalize
+        self._message = message
+        self._from_json = from_json
+        self._encodings: Cache[str, Encoding] = Cache(registry.settings.cache_capacity)
+
+    async def prepare(self, topic: str, *, is_key: bool = False) -> Encoding:
+        """Register or find the schema for a topic. Calling this at startup reveals a problem before the first record.
+
+        Args:
+            topic: The topic name.
+            is_key: Whether the schema is for keys.
+
+        Returns:
+            A function that encodes one value.
+
+        Raises:
+            RegistryError: The registry is unreachable, refuses the schema or does not have it.
+            InvalidSchema: The schema is malformed, or has no name for the strategy.
+        """
+        subject = self._subject or await self._subject_for(topic, is_key)
+        return await self._encodings.load(subject, partial(self._load, subject))
+
+    async def _subject_for(self, topic: str, is_key: bool) -> str:
+        if self._strategy is SubjectStrategy.TOPIC or self._schema is None:
+            return f"{topic}-{'key' if is_key else 'value'}"
+        name = (await load_shape(self._registry, self._schema, None, self._message)).name
+        if name is None:
+            raise InvalidSchema(f"strategy={self._strategy.value!r} needs a named record, or a JSON schema's title")
+        return name if self._strategy is SubjectStrategy.RECORD else f"{topic}-{name}"
+
+    async def _load(self, subject: str) -> Encoding:
+        registry, schema = self._registry, self._schema
+        if schema is None or self._version is not None:
+            found = await registry.version(subject, "latest" if self._version is None else self._version)
+            schema, schema_id = found.schema, found.id
+        elif self._auto_register:
+            schema_id = await registry.register(subject, schema, normalize=self._normalize)
+        else:
+            schema_id = (await registry.lookup(subject, schema, normalize=self._normalize)).id
+        if self._normalize and schema is self._schema:  # the stored form may order Protobuf's messages differently
+            schema = await registry.schema(schema_id, subject=subject)
+        parsed = await registry.parse(schema, subject=subject)
+        encode = partial(parsed.encode, from_json=self._from_json, message=self._message)
+        return Encoding(subject, schema_id, schema, encode)
+
+
+class _Missing(NamedTuple):
+    """A schema that the registry lacks or that cannot be parsed, which is the fault of the records that name it."""
+
+    reason: str
+    until: float
+
+
+@checked_arguments
+class RegistryDeserializer(PreparedDeserializer):
+    """A consumer's `key_deserializer` or `value_deserializer`. It reads each record with the schema that it names.
+
+    While the registry is unreachable or denies access, a poll that needs a new schema raises `RegistryError`, and the
+    record remains the next one. A record that does not match, or whose schema does not exist, raises `InvalidValue`
+    with the attribute `consumer_record`, like any deserializer's exception.
+
+    Args:
+        registry: The registry.
+        context: The registry's context to which numeric ids belong.
+        as_json: Return only what `json.dumps` accepts, with text for dates, decimals and bytes.
+        clock: The time source for asking again about a missing schema, after 30 seconds.
+    """
+
+    def __init__(
+        self, registry: RegistryClient, *, context: str | None = None, as_json: bool = False, clock: Clock | None = None
+    ) -> None:
+        self._registry = registry
+        self._context = context_prefix(context)
+        self._as_json = as_json
+        self._clock = clock or SystemClock()
+        capacity = max(2, registry.settings.cache_capacity)  # a record's key and value must both fit
+        self._schemas: Cache[int | str, ParsedSchema | _Missing] = Cache(capacity)
+
+    @hot_path
+    def prepared(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> Deserializer | None:
+        """See `PreparedDeserializer.prepared`."""
+        try:
+            named = named_schema(data, headers, is_key)
+        except InvalidValue as error:
+            return partial(_refuse, str(error))
+        if named is None:
+            return partial(_refuse, f"cannot decode the {'key' if is_key else 'value'}: {NO_SCHEMA_ID}")
+        schema_id, payload = named
+        found = self._schemas.get(schema_id)
+        if isinstance(found, _Missing):
+            return partial(_refuse, found.reason) if self._clock.monotonic() < found.until else None
+        return None if found is None else lambda _: found.decode(payload, as_json=self._as_json)
+
+    @hot_path
+    async def prepare(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> None:
+        """See `PreparedDeserializer.prepare`."""
+        if (named := named_schema(data, headers, is_key)) is None:
+            return
+        schema_id = named[0]
+        try:
+            self._schemas.put(schema_id, (await load_schema(self._registry, schema_id, self._context))[1])
+        except (RegistryError, InvalidSchema) as error:
+            if isinstance(error, RegistryError) and not error.is_not_found:
+                raise
+            until = self._clock.monotonic() + RETRY_AFTER_SECONDS
+            self._schemas.put(schema_id, _Missing(f"cannot get schema {schema_id}: {error}", until))
+
+
+def _refuse(reason: str, data: bytes) -> None:
+    raise InvalidValue(reason)
