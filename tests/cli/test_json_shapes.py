@@ -18,6 +18,7 @@ from ottla.cli.reference import leaf_commands
 from ottla.client import GroupSettings, sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.profiles import write_profile
+from ottla.client.registry import Schema
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.json_shapes import misfit
 from tests.support.acls import AS_SUPER_USER
@@ -38,6 +39,9 @@ WORDS: Final = {
     "topics offsets": ("orders", "--at", "-1h"),
     "produce": ("orders", "{file}"),
     "consume": ("orders", "-u", "end", "-q"),
+    **dict.fromkeys(("schemas register", "schemas check"), ("s", "s.avsc")),
+    **dict.fromkeys(("schemas versions", "schemas show", "schemas delete"), ("s",)),
+    "schemas diff": ("s", "1", "1"),
     "groups describe": ("classic", "consumer"),
     "groups members": ("consumer",),
     "groups reset": ("left", "--to", "start", "--topic", "orders"),
@@ -132,6 +136,7 @@ def test_json_is_as_promised(
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
+    request: pytest.FixtureRequest,
 ) -> None:
     monkeypatch.setenv("OTTLA_BOOTSTRAP", places["address"])
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
@@ -139,6 +144,11 @@ def test_json_is_as_promised(
     Path("password").write_text("secret")
     if path.startswith("profiles"):
         write_profile("local", {"client.id": "ann"})
+    if path.startswith("schemas"):
+        monkeypatch.setenv("OTTLA_REGISTRY", url := request.getfixturevalue("ottla_broker").registry_url)
+        Path("s.avsc").write_text('"long"')
+        with sync.RegistryClient(url) as registry:
+            registry.register("s", Schema('"int"'))
     if path.startswith("commitlog"):
         with pytest.raises(SystemExit):
             main(["commitlog", "append", "values.log", "first", "second"])

@@ -192,11 +192,18 @@ def test_the_examples_of_all_commands_work(
     reader: Reader, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (reader.directory / "orders.txt").write_text("ann:coffee\nbob:tea\n" * 20)
+    (reader.directory / "orders.csv").write_text("id;item\n1;coffee\n")
+    (reader.directory / "order.avsc").write_text(
+        '{"type": "record", "name": "Order", "fields": '
+        '[{"name": "id", "type": "int"}, {"name": "item", "type": "string"}]}'
+    )
     (reader.directory / "picture.png").write_bytes(b"not really a picture")
     reader.start_broker(["--data", "backup"])  # leaves a directory that nobody uses
-    reader.start_broker(["-o", "ottla.flush.policy=os", *(f"-o{key}={value}" for key, value in AS_SUPER_USER.items())])
+    settings = [f"-o{key}={value}" for key, value in AS_SUPER_USER.items()]
+    reader.start_broker(["-o", "ottla.flush.policy=os", "--registry", "localhost:8081", *settings])
     monkeypatch.chdir(reader.directory)
     monkeypatch.setenv("OTTLA_BOOTSTRAP", reader.address)
+    monkeypatch.setenv("OTTLA_REGISTRY", reader.registry_url)
     for path, context in leaf_commands():
         if path.startswith("cluster "):  # these need PostgreSQL; tests/cluster/ runs them
             continue

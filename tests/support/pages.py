@@ -32,6 +32,7 @@ from tests.support.process import OTTLA, ServerProcess
 
 ROOT: Final = Path(__file__).parents[2]
 SHOWN_ADDRESS: Final = "localhost:9092"
+SHOWN_REGISTRY: Final = "http://localhost:8081"
 SECONDS: Final = 20.0
 MARK: Final = re.compile(r"<!-- (?P<word>prints|file|elsewhere)(?:: (?P<value>.+))? -->")
 FENCE: Final = re.compile(r"^(?P<indent> *)```(?P<language>[a-z]*)$")
@@ -159,6 +160,7 @@ class Reader:
     _printed: list[str] = field(default_factory=list)
 
     address: str = SHOWN_ADDRESS
+    registry_url: str = ""
 
     # ---- a page
 
@@ -198,11 +200,15 @@ class Reader:
         if "--listen" in words:
             at = words.index("--listen")
             del words[at : at + 2]
+        if "--registry" in words:
+            words[words.index("--registry") + 1] = "127.0.0.1:0"
         command = [*OTTLA, "serve", *words, "--listen", "127.0.0.1:0"]
         self._broker = ServerProcess(
             command, self.directory / ".broker.log", cwd=self.directory, env=self.environment()
         )
         self.address = self._broker.wait_until_ready()
+        if "--registry" in words:
+            self.registry_url = self._broker.wait_for_output(r"^ottla registry on (\S+)\n")[1]
 
     def stop_broker(self) -> None:
         """Press Ctrl-C in the broker's terminal."""
@@ -220,6 +226,7 @@ class Reader:
             "PATH": f"{self._shims()}{os.pathsep}{os.environ['PATH']}",
             "PYTHONPATH": os.pathsep.join(path for path in sys.path if path),
             "OTTLA_BOOTSTRAP": self.address,
+            "OTTLA_REGISTRY": self.registry_url,
             "COLUMNS": "100",
             "LINES": "50",
             "TERM": "dumb",
@@ -237,7 +244,7 @@ class Reader:
         return directory
 
     def _here(self, text: str) -> str:
-        return text.replace(SHOWN_ADDRESS, self.address)
+        return text.replace(SHOWN_ADDRESS, self.address).replace(SHOWN_REGISTRY, self.registry_url or SHOWN_REGISTRY)
 
     def _take(self, block: Block, step: Step) -> None:
         serve = SERVE.match(step.command)

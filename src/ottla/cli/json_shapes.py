@@ -13,7 +13,7 @@ Shape = str | list["Shape"] | dict[str, "Shape"]
 OUTCOMES: Final[Shape] = [{"name": "text", "error": "text?"}]
 RANGE: Final[Shape] = ["number"]
 PLACE: Final[dict[str, Shape]] = {"topic": "text", "partition": "number"}
-RECORD: Final[Shape] = {
+RECORD: Final[dict[str, Shape]] = {
     **PLACE,
     "offset": "number",
     "timestamp_ms": "number",
@@ -21,6 +21,8 @@ RECORD: Final[Shape] = {
     "value": "text?",
     "headers": [{"name": "text", "value": "text?"}],
 }
+SCHEMA_USED: Final[Shape] = {"id": "any", "type": "text"}
+SCHEMA_VERSION: Final[dict[str, Shape]] = {"subject": "text", "version": "number", "id": "number", "type": "text"}
 TOPIC: Final[dict[str, Shape]] = {"topic": "text", "topic_id": "text"}
 GROUP: Final[dict[str, Shape]] = {
     "group": "text",
@@ -105,7 +107,29 @@ SHAPES: Final[dict[str, Shape]] = {
         ],
         "error": "text?",
     },
-    "consume": RECORD,
+    "consume": {
+        **RECORD,
+        "key": "any",
+        "value": "any",
+        **dict.fromkeys(("key_schema", "value_schema"), SCHEMA_USED),
+        **dict.fromkeys(("key_error", "value_error"), "text"),
+    },
+    "schemas register": {**SCHEMA_VERSION, "is_new": "yes/no"},
+    "schemas compatibility": {"subject": "text?", "compatibility": "text"},
+    "schemas list": [{**SCHEMA_VERSION, "is_deleted": "yes/no"}],
+    "schemas versions": [{**SCHEMA_VERSION, "is_deleted": "yes/no"}],
+    "schemas show": {
+        "subject": "text?",
+        "version": "number?",
+        "id": "number?",
+        "type": "text",
+        "guid": "text?",
+        "references": [{"name": "text", "subject": "text", "version": "number"}],
+        "schema": "text",
+    },
+    "schemas check": {"subject": "text", "is_compatible": "yes/no", "messages": ["text"]},
+    "schemas diff": {"old": "text", "new": "text", "lines": ["text"]},
+    "schemas delete": {"subject": "text", "versions": ["number"], "is_permanent": "yes/no", "is_applied": "yes/no"},
     "groups list": [{"group": "text", "type": "text", "protocol_type": "text", "state": "text"}],
     "groups describe": [
         {
@@ -306,7 +330,12 @@ SHAPES: Final[dict[str, Shape]] = {
 LINES: Final = ("consume", "commitlog append", "commitlog read", "dump-log")
 """Commands that print one document per line."""
 
-OFTEN_ABSENT: Final = {"topics offsets": ("offset_at_time",), "decode": ("error",), "storage info": ("problem",)}
+OFTEN_ABSENT: Final = {
+    "consume": ("key_schema", "value_schema", "key_error", "value_error"),
+    "topics offsets": ("offset_at_time",),
+    "decode": ("error",),
+    "storage info": ("problem",),
+}
 """Fields that appear only when requested or applicable."""
 
 BASE64_SUFFIX: Final = "_base64"

@@ -36,6 +36,9 @@ COMMANDS: Final = {
     ),
     "produce": Entry("ottla.cli.commands.produce.command", "produce", "Send lines, files or JSON to a topic."),
     "consume": Entry("ottla.cli.commands.consume.command", "consume", "Read records from topics."),
+    "schemas": Entry(
+        "ottla.cli.commands.schemas", "schemas", "List, show, register, check, compare and delete schemas."
+    ),
     "groups": Entry(
         "ottla.cli.commands.groups", "groups", "Show groups, members and lag; reset offsets; delete groups."
     ),

@@ -1,7 +1,7 @@
 """The client configuration of the running command.
 
-In increasing precedence: the command's defaults, OTTLA_BOOTSTRAP, the profile, `--config` files, `-X`, and dedicated
-flags such as `-b` and `--acks`.
+In increasing precedence: the command's defaults, OTTLA_BOOTSTRAP and OTTLA_REGISTRY, the profile, `--config` files,
+`-X`, and dedicated flags such as `-b` and `--acks`.
 """
 
 from __future__ import annotations
@@ -68,11 +68,12 @@ def client_properties(**flags: str) -> ClientProperties:
     context = click.get_current_context(silent=True)
     if context is None:
         return ClientProperties()
-    flags["bootstrap"] = "bootstrap.servers"
+    flags |= {"bootstrap": "bootstrap.servers", "registry": "schema.registry.url"}
     sources = context.meta.get(_SOURCES, ())
     # The protocol in OTTLA_BOOTSTRAP belongs to that address, not to the cluster of a profile or file.
     has_address = any(canonical_name(name) == "bootstrap.servers" for source in sources for name in source)
     defaults = {} if has_address else {"bootstrap.servers": context.params.get("bootstrap")}
+    defaults["schema.registry.url"] = context.params.get("registry")
     given = {name: context.params[parameter] for parameter, name in flags.items() if is_given(parameter)}
     return ClientProperties(defaults, *sources, given)
 

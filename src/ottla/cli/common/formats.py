@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from string import hexdigits
-from typing import Final
+from typing import Final, Self
 
 from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.options import format_time
@@ -25,8 +25,23 @@ from ottla.records.record import Headers, Record
 Writer = Callable[[TopicPartition, Sequence[Record]], list[bytes]]
 """Formats records of one partition, returning the output of each record."""
 
+Decoder = Callable[[TopicPartition, Sequence[Record]], Awaitable[Sequence[Record]]]
+"""Replaces keys and values with `Explained` ones before a writer gets them."""
+
 _ESCAPES: Final = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
 _Part = Callable[[TopicPartition, Record], bytes]
+
+
+class Explained(bytes):
+    """What is printed for a decoded key or value, with the size of the stored bytes and its fields in JSON output."""
+
+    size: int
+    fields: Mapping[str, object]
+
+    def __new__(cls, shown: bytes, size: int, fields: Mapping[str, object]) -> Self:
+        made = super().__new__(cls, shown)
+        made.size, made.fields = size, fields
+        return made
 
 
 def value_writer(
@@ -80,14 +95,19 @@ def record_json(partition: TopicPartition, record: Record) -> bytes:
         "partition": partition.partition,
         "offset": record.offset,
         "timestamp_ms": record.timestamp,
-        **_json_field("key", record.key),
-        **_json_field("value", record.value),
-        "headers": [{"name": name, **_json_field("value", value)} for name, value in record.headers],
+        **json_field("key", record.key),
+        **json_field("value", record.value),
+        "headers": [{"name": name, **json_field("value", value)} for name, value in record.headers],
     }
-    return escape_json(json.dumps(fields, ensure_ascii=False, separators=(",", ":"))).encode()
+    return escape_json(json.dumps(fields, ensure_ascii=False, separators=(",", ":"))).encode(
+        "utf-8", "backslashreplace"
+    )
 
 
-def _json_field(name: str, data: bytes | None) -> dict[str, object]:
+def json_field(name: str, data: bytes | None) -> Mapping[str, object]:
+    """Return the JSON fields for a key or value."""
+    if isinstance(data, Explained):
+        return data.fields
     if data is None:
         return {name: None}
     try:
@@ -152,11 +172,15 @@ def _fields(null: bytes, *, is_hex: bool, is_terminal: bool) -> dict[str, _Part]
         "T": lambda partition, record: str(record.timestamp).encode(),
         "D": lambda partition, record: format_time(record.timestamp).encode(),
         "k": lambda partition, record: null if record.key is None else show(record.key),
-        "K": lambda partition, record: str(-1 if record.key is None else len(record.key)).encode(),
+        "K": lambda partition, record: _size(record.key),
         "s": lambda partition, record: null if record.value is None else show(record.value),
-        "S": lambda partition, record: str(-1 if record.value is None else len(record.value)).encode(),
+        "S": lambda partition, record: _size(record.value),
         "h": lambda partition, record: format_headers(record.headers, is_terminal=is_terminal),
     }
+
+
+def _size(data: bytes | None) -> bytes:
+    return b"%d" % (-1 if data is None else data.size if isinstance(data, Explained) else len(data))
 
 
 def _literal(data: bytes) -> _Part:

@@ -18,6 +18,12 @@ CHUNK_BYTES: Final = 256 * 1024
 
 _MARKED_UTF16: Final = re.compile(rb"(?:\xff\xfe|\xfe\xff|\0\0\xfe\xff)..", re.DOTALL)
 _UNMARKED_UTF16: Final = re.compile(rb"\0?(?:[ -~]\0){3}|\0?(?:[\r -~]\0)+\Z|(?:\0[ -~]){2}\Z")
+_BY_MARK: Final = "by byte order mark"
+_MARKS: Final = (
+    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
+    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
+)
+_END_OF_FILE: Final = b"\x1a"  # written by `copy` on Windows
 _COMPRESSED: Final = (b"\x1f\x8b\x08", b"PK\x03\x04")
 
 
@@ -28,7 +34,7 @@ async def read_whole(stream: BinaryIO, source: str, max_bytes: int, encoding: st
         async for chunk in _decoded_chunks(stream, encoding):
             data += chunk
             if len(data) > max_bytes:
-                raise _too_large(source, max_bytes)
+                raise too_large(source, max_bytes)
     except UnicodeError:
         raise Refused(f"{source}: not valid {encoding}; check --encoding") from None
     return bytes(data)
@@ -72,14 +78,49 @@ async def read_lines(
             if max(map(len, lines)) > max_bytes:
                 index = next(index for index, line in enumerate(lines) if len(line) > max_bytes)
                 yield lines[:index]
-                raise _too_large(f"{source}, line {count + index + 1}", max_bytes)
+                raise too_large(f"{source}, line {count + index + 1}", max_bytes)
             yield lines
             count += len(lines)
     except UnicodeError:
         raise Refused(f"{source}, line {count + 1}: not valid {encoding}; check --encoding") from None
 
 
-def _too_large(where: str, max_bytes: int) -> MessageTooLarge:
+async def read_text_lines(
+    stream: BinaryIO, source: str, max_bytes: int, encoding: str | None = None
+) -> AsyncIterator[list[str]]:
+    """Like `read_lines`, for input that must be text. LF, CRLF and CR end lines, and UTF-16 is known by its mark."""
+    count = 0
+    chunks = _with_newlines(_decoded_chunks(stream, encoding or _BY_MARK))
+    try:
+        async for found in _split(chunks, b"\n", max_bytes + 1):
+            if count == 0:
+                _check_first_line(found[0], source, b"\n", expects_nul=False)
+            lines = []
+            try:
+                for line in found:
+                    if len(line) > max_bytes:
+                        raise too_large(f"{source}, line {count + 1}", max_bytes)
+                    lines.append(line.removeprefix(codecs.BOM_UTF8).removesuffix(_END_OF_FILE).decode())
+                    count += 1
+            except (UnicodeError, MessageTooLarge):
+                yield lines
+                raise
+            yield lines
+    except UnicodeError:
+        hint = "check --encoding" if encoding else "save it as UTF-8, or set --encoding (cp1252 on Western Windows)"
+        raise Refused(f"{source}, line {count + 1}: not valid {encoding or 'Unicode text'}; {hint}") from None
+
+
+async def _with_newlines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    follows_return = False
+    async for chunk in chunks:
+        if chunk:
+            yield re.sub(rb"\r\n?", b"\n", chunk.removeprefix(b"\n") if follows_return else chunk)
+            follows_return = chunk.endswith(b"\r")
+
+
+def too_large(where: str, max_bytes: int) -> MessageTooLarge:
+    """Return the error for input that exceeds the size of a record."""
     return MessageTooLarge(f"{where}: the input exceeds the limit of {max_bytes:,} bytes per record")
 
 
@@ -112,12 +153,18 @@ async def _split(chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int)
 
 async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterator[bytes]:
     """Yield the input, converted to UTF-8 if it has an encoding. Raises `UnicodeError` after the valid prefix."""
+    chunk = await _read_chunk(stream)
+    if encoding == _BY_MARK:
+        while 0 < len(chunk) < len(codecs.BOM_UTF32) and not chunk.isascii() and (more := await _read_chunk(stream)):
+            chunk += more
+        encoding = next((name for marks, name in _MARKS if chunk.startswith(marks)), None)
     if encoding is None or encoding == BINARY:
-        while chunk := await _read_chunk(stream):
+        while chunk:
             yield chunk
+            chunk = await _read_chunk(stream)
         return
     decoder = codecs.getincrementaldecoder(encoding)()
-    while chunk := await _read_chunk(stream):
+    while chunk:
         state = decoder.getstate()
         try:
             yield decoder.decode(chunk).encode()
@@ -125,6 +172,7 @@ async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterat
             decoder.setstate(state)
             yield decoder.decode(chunk[: error.start - len(error.object)]).encode()
             raise
+        chunk = await _read_chunk(stream)
     yield decoder.decode(b"", final=True).encode()
 
 

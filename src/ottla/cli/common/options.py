@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from ottla.client.producer.producer import ProducerSettings
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
+DEFAULT_REGISTRY: Final = "http://localhost:8081"
 CLIENT_ID: Final = "ottla-cli"
 MAX_PARTITIONS: Final = 2**31 - 1
 MAX_REPLICAS: Final = 2**15 - 1
@@ -153,6 +154,32 @@ def examples(*lines: str) -> str:
 def json_option(command: F) -> F:
     """Add --json."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")(command)
+
+
+def registry_option(command: F) -> F:
+    """Add --registry, which takes effect through `client_properties`. The command does not receive it."""
+
+    @wraps(command)
+    def invoke(*, registry: str | None, **arguments: Any) -> Any:
+        return command(**arguments)
+
+    return click.option(
+        "--registry",
+        envvar="OTTLA_REGISTRY",
+        show_envvar=True,
+        metavar="URL",
+        help=f"The schema registry; {DEFAULT_REGISTRY} for the default cluster.",
+    )(cast(F, invoke))
+
+
+def schema_type_option(command: F) -> F:
+    """Add --type, passed as `kind`."""
+    return click.option(
+        "--type",
+        "kind",
+        type=click.Choice(["avro", "json", "protobuf"], case_sensitive=False),
+        help="The format of a schema file, if its name and content do not show it.",
+    )(command)
 
 
 def delimiter_option(command: F) -> F:

@@ -6,13 +6,14 @@ Everything printed through this module has its control characters escaped, inclu
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final, NoReturn
 
-from ottla.cli.common.escaping import escape, escape_json
+from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
@@ -40,6 +41,14 @@ UNKNOWN: Final = "-"
 class Refused(Exception):
     """The command failed (exit code 1). The message is shown to the user."""
 
+    exit_code = FAILED
+
+
+class Unreachable(Refused):
+    """A service other than the cluster cannot be reached."""
+
+    exit_code = UNREACHABLE
+
 
 def no_topic(topic: str) -> Refused:
     """Return the error for a topic that does not exist."""
@@ -62,7 +71,7 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
     except KeyboardInterrupt:
         code = INTERRUPTED
     except Refused as error:
-        code = FAILED
+        code = error.exit_code
         say_error(str(error))
     except KafkaError as error:
         code = code_of(error)
@@ -204,6 +213,19 @@ def count_text(count: int, one: str, many: str | None = None) -> str:
 def print_line(text: str) -> None:
     """Print one line of data."""
     sys.stdout.write(escape(text) + "\n")
+
+
+def print_text(text: str, color: str | None = None) -> None:
+    """Print a document, such as a schema. Like a record's value, it is escaped on a terminal and UTF-8 otherwise."""
+    data = text.encode("utf-8", "backslashreplace") + b"\n"
+    if sys.stdout.isatty():
+        from click import style
+
+        text = escape_bytes(data[:-1]).decode()
+        sys.stdout.write((style(text, fg=color) if color and not os.environ.get("NO_COLOR") else text) + "\n")
+    else:
+        sys.stdout.flush()
+        sys.stdout.buffer.write(data)
 
 
 def _is_number(cell: str) -> bool:

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, delimiter_option, examples, parse_time
+from ottla.cli.common.options import bootstrap_option, delimiter_option, examples, parse_time, registry_option
 from ottla.cli.common.output import run, warn
 from ottla.clock import SystemClock
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:
     from ottla.cli.commands.consume.standalone import Range
-    from ottla.cli.common.formats import Writer
+    from ottla.cli.common.formats import Decoder, Writer
 
 COMMIT_INTERVAL_MS: Final = 1000
 DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
@@ -28,6 +28,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
         "ottla consume orders --until end",
         "ottla consume orders --from -10 --until end --keys",
         "ottla consume orders payments --from @-1h --until end --json",
+        "ottla consume payments --decode --until end",
         "ottla consume orders --group billing --count 10",
         "ottla consume jobs --share-group workers",
         r"ottla consume orders --partition 0 --from 0 --until end --format '%t-%p %o %D %k: %s\n'",
@@ -61,6 +62,9 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
 @click.option("-k", "--keys", "with_keys", is_flag=True, help="Print the key and a tab before the value.")
 @click.option("-H", "--headers", "with_headers", is_flag=True, help="Print the headers and a tab first.")
 @click.option("-x", "--hex", "is_hex", is_flag=True, help="Print keys and values in hexadecimal.")
+@click.option("-d", "--decode", is_flag=True, help="Print keys and values that name a schema as JSON.")
+@click.option("--context", metavar="NAME", help="The registry's context that holds those schemas.")
+@registry_option
 @click.option(
     "--null", default="NULL", show_default=True, metavar="TEXT", help="Text to print for a null key or value."
 )
@@ -88,6 +92,8 @@ def consume(
     with_keys: bool,
     with_headers: bool,
     is_hex: bool,
+    decode: bool,
+    context: str | None,
     null: str,
     delimiter: bytes,
     committed: bool,
@@ -101,6 +107,8 @@ def consume(
 
     A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME). A new share
     group begins at its share.auto.offset.reset setting, by default at the end.
+
+    --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
@@ -121,11 +129,12 @@ def consume(
     write = _writer(
         template, null_bytes, delimiter, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers
     )
+    decoder = _decoder(context, is_hex=is_hex) if decode or context is not None or is_given("registry") else None
     if share_group is not None:
         from ottla.cli.commands.consume.share import ShareReader
 
         _check_share_options(share_group)
-        run(ShareReader(bootstrap, share_group, write, count, is_quiet=quiet).run(topics))
+        run(ShareReader(bootstrap, share_group, write, count, is_quiet=quiet, decode=decoder).run(topics))
     properties = client_properties(group="group.id", protocol="group.protocol")
     fetch = properties.fetch_settings(FetchSettings(auto_offset_reset="none"))
     if committed:
@@ -142,14 +151,23 @@ def consume(
             )
             assert member is not None
             fetch = replace(fetch, auto_offset_reset=reset)
-            run(GroupReader(bootstrap, fetch, member, write, count, is_quiet=quiet).run(topics))
+            run(GroupReader(bootstrap, fetch, member, write, count, is_quiet=quiet, decode=decoder).run(topics))
         conflict = "cannot be used with --partition, --until or an offset in --from"
         if group is not None:
             raise click.UsageError(f"--group {conflict}")
         warn(f"ignoring group.id, which {conflict}")
     from ottla.cli.commands.consume.standalone import StandaloneReader
 
-    run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet).run(topics, partitions))
+    run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet, decode=decoder).run(topics, partitions))
+
+
+def _decoder(context: str | None, *, is_hex: bool) -> Decoder:
+    from ottla.cli.commands.consume.decoding import BatchDecoder
+    from ottla.cli.common.schema_registry import registry_client
+
+    if is_hex:
+        raise click.UsageError("--hex cannot be used with --decode or --registry")
+    return BatchDecoder(registry_client(), context)
 
 
 def _check_share_options(group_id: str) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.common.formats import Writer
+from ottla.cli.common.formats import Decoder, Writer
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer
@@ -55,6 +55,7 @@ class GroupReader(RebalanceListener):
         count: int | None,
         *,
         is_quiet: bool,
+        decode: Decoder | None = None,
     ) -> None:
         self._outages = Outages()
         self._consumer = Consumer(
@@ -66,6 +67,7 @@ class GroupReader(RebalanceListener):
         )
         self._group = group
         self._write = write
+        self._decode = decode
         self._limit = count
         self._is_quiet = is_quiet
         self._printer = Printer()
@@ -150,6 +152,10 @@ class GroupReader(RebalanceListener):
             records = batch.records[: None if self._limit is None else self._limit - self._printer.count]
             rest = batch.records[len(records) :]
             next_offset = records[-1].offset + 1 if rest else batch.next_offset
+            if self._decode is not None:
+                records = await self._decode(batch.partition, records)
+                if not self._received or self._received[0] is not batch:
+                    return  # the partition was lost meanwhile
             self._pending = PendingBatch(batch.partition, records, next_offset, self._write)
             self._received.popleft()
             if rest:

@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
-from ottla.cli.common.formats import Writer
+from ottla.cli.common.formats import Decoder, Writer
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
@@ -50,11 +50,21 @@ class Range:
 class StandaloneReader:
     """One run of the command."""
 
-    def __init__(self, bootstrap: str, fetch: FetchSettings, wanted: Range, write: Writer, *, is_quiet: bool) -> None:
+    def __init__(
+        self,
+        bootstrap: str,
+        fetch: FetchSettings,
+        wanted: Range,
+        write: Writer,
+        *,
+        is_quiet: bool,
+        decode: Decoder | None = None,
+    ) -> None:
         self._outages = Outages()
         self._consumer = Consumer(bootstrap, settings=fetch, cluster=cluster_settings(), on_retry=self._outages.report)
         self._range = wanted
         self._write = write
+        self._decode = decode
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._positions: dict[TopicPartition, int] = {}
@@ -142,6 +152,8 @@ class StandaloneReader:
                 self._printer.check_reader()
                 self._drop_reached_stops()
             elif records := self._cut(batch):
+                if self._decode is not None:
+                    records = await self._decode(batch.partition, records)
                 await self._print(PendingBatch(batch.partition, records, records[-1].offset + 1, self._write))
                 self._progress.advance(len(records))
                 progress_at = time.monotonic()

@@ -9,9 +9,13 @@ from dataclasses import replace
 
 import click
 
+from ottla.cli.commands.produce.csv_input import CsvOptions
+from ottla.cli.commands.produce.options import SchemaOptions, csv_options, schema_options
 from ottla.cli.commands.produce.reading import InputReader
 from ottla.cli.commands.produce.sending import TopicSender
+from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.options import (
+    BINARY,
     bootstrap_option,
     delimiter_option,
     encoding_option,
@@ -42,6 +46,8 @@ from ottla.errors import KafkaError, MessageTooLarge
         "ottla produce orders orders.txt --key-separator : --header source=shop",
         "ottla consume orders --until end --json | ottla produce payments --input json",
         "ottla produce orders --input whole picture.png --key picture --json",
+        "ottla produce orders orders.csv --input csv --key-field id",
+        "ottla produce payments orders.csv --input csv --schema order.avsc",
         "ottla produce orders orders.txt --transactional-id loader",
     )
 )
@@ -49,6 +55,14 @@ from ottla.errors import KafkaError, MessageTooLarge
 @click.argument("files", nargs=-1, metavar="[FILE]...", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option("-k", "--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
 @click.option("--key", metavar="TEXT", help="One key for all records.")
+@click.option(
+    "--key-field",
+    "--key-column",
+    "key_fields",
+    multiple=True,
+    metavar="NAME",
+    help="Take the key from this CSV column or JSON field (a.b if nested). Several make a JSON object.",
+)
 @click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A header for all records.")
 @click.option("-p", "--partition", type=click.IntRange(min=0), metavar="N", help="Send to this partition.")
 @click.option("--null", metavar="TEXT", help="Send values equal to TEXT as null (tombstones).")
@@ -56,11 +70,13 @@ from ottla.errors import KafkaError, MessageTooLarge
     "-i",
     "--input",
     "form",
-    type=click.Choice(["lines", "json", "whole"]),
+    type=click.Choice(["lines", "json", "csv", "whole"]),
     default="lines",
     show_default=True,
-    help="One record per line, per JSON line as printed by `ottla consume --json`, or per whole FILE.",
+    help="One record per line, per JSON line as printed by `ottla consume --json`, per row of CSV, or per whole FILE.",
 )
+@csv_options
+@schema_options
 @click.option("--keep-partition", is_flag=True, help="Send each JSON record to the partition that it names.")
 @click.option("--transactional", is_flag=True, help="Write all input in one transaction: entirely or not at all.")
 @click.option("--transactional-id", metavar="ID", help="Like --transactional, and fence earlier runs with this ID.")
@@ -75,10 +91,13 @@ def produce(
     files: tuple[str, ...],
     key_separator: str | None,
     key: str | None,
+    key_fields: tuple[str, ...],
     headers: tuple[str, ...],
     partition: int | None,
     null: str | None,
     form: str,
+    csv: CsvOptions,
+    schemas: SchemaOptions,
     keep_partition: bool,
     transactional: bool,
     transactional_id: str | None,
@@ -92,13 +111,26 @@ def produce(
 
     An invalid line stops the command after all earlier lines are sent. A record may be as large as the topic allows, up
     to max.request.size (100,000,000 bytes). --json reports counts, sizes and each partition's first and last offset.
+
+    A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
+    the types of their fields. --registry alone implies --encode.
     """
     if key_separator == "":
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
     if key_separator is not None and form != "lines":
         raise click.UsageError(f"--key-separator cannot be used with --input {form}")
-    if delimiter != b"\n" and form == "whole":
-        raise click.UsageError("--delimiter cannot be used with --input whole")
+    if delimiter != b"\n" and form in ("csv", "whole"):
+        raise click.UsageError(
+            f"--delimiter cannot be used with --input {form}" + "; see --separator" * (form == "csv")
+        )
+    if form != "csv" and csv != CsvOptions():
+        raise click.UsageError("--separator, --skip-lines, --columns and --drop-column require --input csv")
+    if form == "csv" and encoding == BINARY:
+        raise click.UsageError("--encoding binary cannot be used with --input csv")
+    if key_fields and (key is not None or key_separator is not None):
+        raise click.UsageError("--key-field cannot be used with --key or --key-separator")
+    if schemas.key and not (key_fields or key is not None or key_separator or form == "json"):
+        raise click.UsageError("encoding keys requires --key-field, --key, --key-separator or --input json")
     if keep_partition and form != "json":
         raise click.UsageError("--keep-partition requires --input json")
     reader = InputReader(
@@ -111,6 +143,8 @@ def produce(
         keep_partition=keep_partition,
         delimiter=delimiter,
         encoding=encoding,
+        csv=csv,
+        conversion=Conversion(key_fields) if key_fields else None,
     )
     settings = producer_settings(
         allow_transactions=True, transactional_id=f"ottla-produce-{os.urandom(8).hex()}" if transactional else None
@@ -121,12 +155,23 @@ def produce(
     if is_atomic and not (settings.transactional_id and settings.enable_idempotence and ACKS[settings.acks] == -1):
         raise click.UsageError("a transaction requires a non-empty id, --acks all and enable.idempotence=true")
 
+    registry = None
+    if schemas.key or schemas.value:
+        from ottla.cli.common.schema_registry import registry_client
+
+        registry = registry_client()
+
     async def work() -> int:
+        source = reader
+        if registry is not None:  # first, so that a missing schema creates no topic
+            from ottla.cli.commands.produce.encoding import load_encoders
+
+            source = replace(reader, conversion=Conversion(key_fields, *await load_encoders(registry, topic, schemas)))
         sender = TopicSender(bootstrap, topic, settings)
         report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
             async with sender:
-                records = reader.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
+                records = source.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
                 problem = await (sender.send_atomically if is_atomic else sender.send_all)(records)
         except asyncio.CancelledError:
             report.show(is_interrupted=True)

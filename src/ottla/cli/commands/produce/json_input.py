@@ -6,7 +6,7 @@ import base64
 import json
 from collections.abc import Set
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
@@ -37,9 +37,22 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=False)
 
 
 class JsonParser:
-    """Parses lines. `key` and `partition` are defaults, and `headers` precede each record's own."""
+    """Parses lines. `key` and `partition` are defaults, and `headers` precede each record's own.
 
-    def __init__(self, key: bytes | None, headers: Headers, partition: int | None, *, keep_partition: bool) -> None:
+    `encoded` names which of "key" and "value" get a schema, and so may come from `consume --decode`.
+    """
+
+    def __init__(
+        self,
+        key: bytes | None,
+        headers: Headers,
+        partition: int | None,
+        *,
+        keep_partition: bool,
+        encoded: Set[str] = frozenset(),
+    ) -> None:
+        self._encoded = encoded
+        self._known = _RECORD_FIELDS | {f"{name}_schema" for name in encoded}
         self._key = key
         self._headers = headers
         self._partition = partition
@@ -63,10 +76,13 @@ class JsonParser:
         raise Refused(f"{where}: invalid JSON record ({reason})")
 
     def _record(self, parsed: object, where: str) -> InputRecord:
-        fields = _fields(parsed, "a record")
+        fields = fields_of(parsed, "a record")
         if "value" not in fields and "value_base64" not in fields:  # a typo must not write a tombstone
             raise ValueError('it has no "value"; use null for a tombstone')
-        self._warn_unknown(fields, _RECORD_FIELDS, where)
+        self._warn_unknown(fields, self._known, where)
+        for name in self._encoded:
+            if f"{name}_schema" in fields and name in fields:
+                fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
         headers = fields.get("headers") or []
         if not isinstance(headers, list):
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
@@ -85,7 +101,7 @@ class JsonParser:
         )
 
     def _header(self, parsed: object, where: str) -> tuple[str, bytes | None]:
-        fields = _fields(parsed, "a header")
+        fields = fields_of(parsed, "a header")
         name = fields.get("name")
         if not isinstance(name, str):
             raise ValueError('the "name" of a header must be a string')
@@ -101,7 +117,25 @@ class JsonParser:
             warn(f"{where}: ignoring unknown fields {names}; expected {', '.join(sorted(known))}")
 
 
-def _fields(parsed: object, what: str) -> dict[str, object]:
+def parse_exactly(data: bytes) -> object:
+    """Parse JSON so that `compact` gives back the same numbers and fields. Raises `ValueError`."""
+    return parse_json(_DECODER, data.decode())
+
+
+def parse_json(decoder: json.JSONDecoder, text: str) -> Any:
+    """Parse a key or value. Raises `ValueError`, with a message for the user."""
+    try:
+        return decoder.decode(text)
+    except json.JSONDecodeError as error:
+        line = f"line {error.lineno}, " * (error.lineno > 1)
+        hint = "" if "\n" in text else "; each document must be alone on one line"
+        raise ValueError(f"invalid JSON ({error.msg} at {line}column {error.colno}){hint}") from None
+    except RecursionError:
+        raise ValueError("invalid JSON (nested too deeply)") from None
+
+
+def fields_of(parsed: object, what: str) -> dict[str, object]:
+    """Return the fields of a parsed object. Raises `ValueError` for any other value, or a duplicate name."""
     if not isinstance(parsed, tuple):
         raise ValueError(f"{what} must be an object")
     fields: dict[str, object] = {}
@@ -122,7 +156,7 @@ def _integer(fields: dict[str, object], name: str, minimum: int, maximum: int) -
         and minimum <= int(value.text) <= maximum
     ):
         return int(value.text)
-    raise ValueError(f'"{name}" must be an integer from {minimum} to {maximum}, got {_compact(value)[:40]}')
+    raise ValueError(f'"{name}" must be an integer from {minimum} to {maximum}, got {compact(value)[:40]}')
 
 
 def _bytes(fields: dict[str, object], name: str) -> bytes | None:
@@ -138,14 +172,15 @@ def _bytes(fields: dict[str, object], name: str) -> bytes | None:
             raise ValueError(f'"{name}_base64" is not valid base64') from None
     if value is None:
         return None
-    return value.encode() if isinstance(value, str) else _compact(value).encode("utf-8", "backslashreplace")
+    return value.encode() if isinstance(value, str) else compact(value).encode("utf-8", "backslashreplace")
 
 
-def _compact(value: object) -> str:
+def compact(value: object) -> str:
+    """Print what `parse_exactly` returns, or a part of it."""
     if isinstance(value, _Number):
         return value.text
     if isinstance(value, list):
-        return "[" + ",".join([_compact(item) for item in value]) + "]"
+        return "[" + ",".join([compact(item) for item in value]) + "]"
     if isinstance(value, tuple):
-        return "{" + ",".join([f"{_compact(name)}:{_compact(item)}" for name, item in value]) + "}"
+        return "{" + ",".join([f"{compact(name)}:{compact(item)}" for name, item in value]) + "}"
     return _ENCODER.encode(value)

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import codecs
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import BinaryIO, Final
 
+from ottla.cli.commands.produce.csv_input import CsvOptions, Row, read_rows
 from ottla.cli.commands.produce.json_input import JsonParser
 from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole
 from ottla.cli.common.output import Refused
 from ottla.records.record import Headers
@@ -20,7 +23,7 @@ _JSON_ENVELOPE_BYTES: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class InputReader:
-    """The command's input options. `form` is "lines", "json" or "whole"."""
+    """The command's input options. `form` is "lines", "json", "csv" or "whole"."""
 
     form: str
     key: bytes | None
@@ -31,13 +34,15 @@ class InputReader:
     keep_partition: bool
     delimiter: bytes
     encoding: str | None
+    csv: CsvOptions = field(default_factory=CsvOptions)
+    conversion: Conversion | None = None
 
     async def read(
         self, files: Sequence[str], max_record_bytes: int, max_request_bytes: int
     ) -> AsyncIterator[Iterable[InputRecord]]:
         """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
         max_bytes = max_record_bytes
-        if self.form == "json":
+        if self.form == "json" or (self.conversion is not None and self.conversion.encoded):
             max_bytes = min(max_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
         for file in files:
             source = "standard input" if file == "-" else file
@@ -51,20 +56,40 @@ class InputReader:
     async def _read_stream(self, stream: BinaryIO, source: str, max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
         if self.form == "whole":
             value = await read_whole(stream, source, max_bytes, self.encoding)
-            yield [InputRecord(source, self.key, value, self.headers, self.partition)]
+            record = InputRecord(source, self.key, value, self.headers, self.partition)
+            if self.conversion is not None and self.conversion.reads_values:
+                record.value = value.removeprefix(codecs.BOM_UTF8)
+            yield self._converted([record])
+            return
+        if self.form == "csv":
+            async for rows in read_rows(stream, source, max_bytes, self.encoding, self.csv):
+                yield map(self._parse_row, rows)
             return
         parse = self._parse_line
         if self.form == "json":
-            parse = JsonParser(self.key, self.headers, self.partition, keep_partition=self.keep_partition).parse
+            encoded = set() if self.conversion is None else self.conversion.encoded
+            parse = JsonParser(
+                self.key, self.headers, self.partition, keep_partition=self.keep_partition, encoded=encoded
+            ).parse
         expects_nul = b"\0" in (self.key_separator or b"")
         number = 1
         async for lines in read_lines(
             stream, source, max_bytes, delimiter=self.delimiter, encoding=self.encoding, expects_nul=expects_nul
         ):
-            yield _parse_lazily(parse, lines, source, number)
+            yield self._converted(_parse_lazily(parse, lines, source, number))
             number += len(lines)
 
+    def _converted(self, records: Iterable[InputRecord]) -> Iterable[InputRecord]:
+        return records if self.conversion is None else map(self.conversion.apply, records)
+
+    def _parse_row(self, row: Row) -> InputRecord:
+        record = InputRecord(row.where, self.key, None, self.headers, self.partition)
+        null = None if self.null is None else self.null.decode(errors="replace")
+        return (self.conversion or Conversion()).apply_row(row, record, null)
+
     def _parse_line(self, line: bytes, where: str) -> InputRecord | None:
+        if self.conversion is not None and self.conversion.reads_values and not line.strip():
+            return None
         key, value = self.key, line
         if self.key_separator is not None:
             key, separator, value = line.partition(self.key_separator)

@@ -1,0 +1,112 @@
+"""Convert text, such as a cell of a spreadsheet, to the type that a schema gives its field."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from decimal import Decimal
+from functools import cache, partial
+from typing import Any, Final, NamedTuple
+
+from ottla.cli.commands.produce.json_input import fields_of, parse_json
+from ottla.schemas.json_text import shown
+from ottla.schemas.shapes import Kind
+
+_BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+_NUMERIC: Final = Kind.INTEGER | Kind.NUMBER | Kind.DECIMAL
+_NAMES: Final = {
+    Kind.BOOLEAN: "true or false",
+    Kind.INTEGER: "an integer",
+    Kind.NUMBER: "a number",
+    Kind.DECIMAL: "a decimal number",
+    Kind.STRUCTURE: "a JSON object or array",
+    Kind.NULL: "an empty cell",
+}
+_PLAIN_NUMBER: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,3})?", re.ASCII)
+_INTEGER: Final = re.compile(r"([+-]?\d{1,1000})(\.0*)?", re.ASCII)
+_GROUPED: Final = {
+    mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}([{other} '\xa0\u202f])\d{{3}}(\1\d{{3}})*(\{mark}\d*)?")
+    for mark, other in (".,", ",.")
+}
+_AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
+
+
+class Numbers(NamedTuple):
+    """How numbers are read. `decimal_mark` is the user's choice; without one, the CSV separator is a hint.
+
+    With `is_exact`, a number becomes a `Decimal` if a float would change it.
+    """
+
+    decimal_mark: str | None
+    is_exact: bool
+    separator: str = ","
+
+
+def load_json(text: str, numbers: Numbers) -> Any:
+    """Parse a value. Raises `ValueError`."""
+    return parse_json(_decoder(numbers.is_exact), text)
+
+
+def _fraction(is_exact: bool, text: str) -> float | Decimal:
+    number = float(text)
+    if not math.isfinite(number) or len(text.lower().partition("e")[2]) > 5:
+        raise ValueError(f"the number {shown(text)} is out of range")
+    return number if not is_exact or Decimal(repr(number)) == Decimal(text) else Decimal(text)
+
+
+@cache
+def _decoder(is_exact: bool) -> json.JSONDecoder:
+    return json.JSONDecoder(
+        parse_float=partial(_fraction, is_exact), object_pairs_hook=lambda pairs: fields_of(tuple(pairs), "a value")
+    )
+
+
+def convert(text: str, kinds: Kind, numbers: Numbers) -> Any:
+    """Return text as a value of one of `kinds`. Raises `ValueError`."""
+    bare = text.strip()
+    if Kind.TEXT in kinds or not kinds:
+        return _unless_text(text, kinds, numbers) if kinds & ~(Kind.TEXT | Kind.NULL) else text
+    if Kind.STRUCTURE in kinds and bare.startswith(("{", "[")):
+        return load_json(bare, numbers)
+    if kinds & _NUMERIC and (number := _number(bare, kinds, numbers)) is not None:
+        return number
+    if Kind.BOOLEAN in kinds and bare.lower() in _BOOLEANS:
+        return _BOOLEANS[bare.lower()]
+    if Kind.SYMBOL in kinds:
+        return bare
+    raise ValueError(f"expected {' or '.join(_NAMES[kind] for kind in kinds)}, got {shown(text)}")
+
+
+def _unless_text(text: str, kinds: Kind, numbers: Numbers) -> Any:
+    """A field that may also be a string takes another type only in JSON's spelling, so that `007` stays text."""
+    try:
+        value = load_json(text, numbers)
+    except ValueError:
+        return text
+    if isinstance(value, bool):
+        return value if Kind.BOOLEAN in kinds else text
+    if isinstance(value, int | float):
+        wanted = Kind.NUMBER | (Kind.INTEGER if isinstance(value, int) else Kind(0))
+        return value if kinds & wanted and json.dumps(value) == text and text[-1].isdigit() else text
+    return value if isinstance(value, dict | list) and Kind.STRUCTURE in kinds else text
+
+
+def _number(text: str, kinds: Kind, numbers: Numbers) -> Any:
+    plain, mark = text.replace("−", "-"), numbers.decimal_mark
+    if mark is None:
+        found = _AMBIGUOUS.fullmatch(plain)
+        if found and (found[1] == "," or numbers.separator == ";"):
+            raise ValueError(f"{found[1]!r} in {shown(text)} may mark decimals or thousands; set --decimal-mark")
+        is_comma = plain.rfind(",") > plain.rfind(".") and plain.count(",") == 1
+        mark = "," if is_comma or plain.count(".") > 1 else "."
+    if grouped := _GROUPED[mark].fullmatch(plain):
+        plain = plain.replace(grouped[1], "")
+    if mark == ",":
+        plain = "" if "." in plain else plain.replace(",", ".")
+    whole = _INTEGER.fullmatch(plain)
+    if whole and (Kind.INTEGER in kinds or (Kind.NUMBER in kinds and not whole[2])):
+        return int(whole[1])
+    if not _PLAIN_NUMBER.fullmatch(plain):
+        return None
+    return plain if Kind.DECIMAL in kinds else _fraction(numbers.is_exact, plain) if Kind.NUMBER in kinds else None

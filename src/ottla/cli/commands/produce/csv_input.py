@@ -1,0 +1,167 @@
+"""Read CSV as spreadsheets save it, in bounded memory, into rows by column name."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass
+from typing import BinaryIO, Final, NamedTuple
+
+from ottla.cli.common.input_lines import read_text_lines, too_large
+from ottla.cli.common.output import Refused, count_text, warn
+from ottla.config.values import INT32_MAX
+
+SEPARATORS: Final = ",;\t|"
+
+_SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?\1*', re.IGNORECASE)
+_QUOTED: Final = re.compile(r'"[^"]*(?:"|\Z)')
+_NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?")
+_TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
+
+
+@dataclass(frozen=True, slots=True)
+class CsvOptions:
+    """How to read CSV. None stands for what the file shows."""
+
+    separator: str | None = None
+    skip_lines: int = 0
+    columns: Sequence[str] | None = None
+    dropped: Sequence[str] = ()
+
+
+class Row(NamedTuple):
+    """The cells of one row by column name, the file's separator, and the columns to leave out of the value."""
+
+    where: str
+    cells: dict[str, str]
+    separator: str
+    dropped: Sequence[str]
+
+
+async def read_rows(
+    stream: BinaryIO, source: str, max_bytes: int, encoding: str | None, options: CsvOptions
+) -> AsyncIterator[Iterator[Row]]:
+    """Yield lazy runs of rows. Each must be used up before the next, and raises `Refused` at an invalid row."""
+    csv.field_size_limit(INT32_MAX)  # `max_bytes` applies instead
+    table = _Table(source, max_bytes, options)
+    async for lines in read_text_lines(stream, source, max_bytes, encoding):
+        yield table.feed(lines)
+    table.finish()
+
+
+class _Table:
+    """One file. Lines of a row whose quoted cell is still open wait in `_pending`."""
+
+    def __init__(self, source: str, max_bytes: int, options: CsvOptions) -> None:
+        self._source = source
+        self._max_bytes = max_bytes
+        self._skip_lines = options.skip_lines
+        self._separator = options.separator
+        self._is_guessed = options.separator is None
+        self._columns = None if options.columns is None else _checked_names(options.columns, "--columns")
+        self._dropped = options.dropped
+        self._is_padded: bool | None = None
+        self._pending: list[str] = []
+        self._number = 1
+        """The line number of the first pending line."""
+
+    def feed(self, lines: list[str]) -> Iterator[Row]:
+        may_close = not self._pending or any('"' in line for line in lines)
+        self._pending += [line + "\n" for line in lines]
+        if may_close and (self._is_padded is not None or self._start()):
+            yield from self._rows()
+        if sum(map(len, self._pending)) > self._max_bytes:
+            raise too_large(f"{self._where()}, where a quoted cell starts", self._max_bytes)
+
+    def finish(self) -> None:
+        if self._pending:
+            raise Refused(f"{self._where()}: a quoted cell is never closed")
+        if self._columns is None:
+            warn(f"{self._source} is empty; expected a header and rows")
+
+    def _where(self) -> str:
+        return f"{self._source}, line {self._number}"
+
+    def _start(self) -> bool:
+        """Drop what precedes the first row and settle the dialect. Return False if that row is still to come."""
+        for index, line in enumerate(self._pending):
+            if self._number + index <= self._skip_lines:
+                continue
+            if declared := _SEPARATOR_LINE.fullmatch(line.removesuffix("\n")):
+                self._separator, self._is_guessed = self._separator or declared[1], False
+            elif line.strip(f'{SEPARATORS}" \n'):
+                break
+        else:
+            index = len(self._pending)
+        del self._pending[:index]
+        self._number += index
+        if not self._pending:
+            return False
+        first = _QUOTED.sub('""', "".join(self._pending[:100])).partition("\n")[0]
+        self._separator = self._separator or self._guess_separator(first)
+        self._is_padded = 0 < first.count(self._separator + " ") == first.count(self._separator)
+        return True
+
+    def _guess_separator(self, header: str) -> str:
+        (best, count), (other, other_count) = Counter({each: header.count(each) for each in SEPARATORS}).most_common(2)
+        if count and count == other_count:
+            raise Refused(f"{self._where()}: {best!r} or {other!r} could separate the columns; choose with --separator")
+        return best
+
+    def _rows(self) -> Iterator[Row]:
+        assert self._separator is not None
+        lines, self._pending, first = self._pending, [], self._number
+        reader = csv.reader(lines, delimiter=self._separator, skipinitialspace=bool(self._is_padded), strict=True)
+        try:
+            for cells in reader:
+                if row := self._row(cells, lines[self._number - first]):
+                    yield Row(self._where(), row, self._separator, self._dropped)
+                self._number = first + reader.line_num
+        except csv.Error as error:
+            if "end of data" not in str(error):
+                problem = f"text follows a closing quote in line {first + reader.line_num - 1}"
+                raise Refused(f'{self._where()}: {problem}; write a quote inside a quoted cell as ""') from None
+            self._pending = lines[self._number - first :]
+
+    def _row(self, cells: list[str], line: str) -> dict[str, str] | None:
+        """Return None for an empty row or a header."""
+        if not any(map(str.strip, cells)):
+            return None
+        if self._columns is None:
+            self._columns = _checked_names(cells, self._where())
+            if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
+                raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
+            if any(map(_NUMBER.fullmatch, self._columns)):
+                warn(f"{self._where()} is taken as the header; if the file has none, name the columns with --columns")
+            return None
+        expected = len(self._columns)
+        if len(cells) < expected or any(map(str.strip, cells[expected:])):
+            hint = f"; quote cells that contain {self._separator!r}, and {_TITLE_HINT}" * (len(cells) > expected)
+            names = ", ".join(self._columns[:20])
+            raise Refused(
+                f"{self._where()}: {count_text(len(cells), 'cell')}, but the header has {expected} ({names}){hint}"
+            )
+        if expected == 1 and self._is_guessed and (found := re.search(r"[;\t]", _QUOTED.sub("", line))):
+            raise Refused(f"{self._where()}: the header has no {found[0]!r}; set --separator, or {_TITLE_HINT}")
+        if _name(cells[0]) == self._columns[0] and list(map(_name, cells[:expected])) == self._columns:
+            warn(f"{self._where()} repeats the header and is skipped")
+            return None
+        return dict(zip(self._columns, cells, strict=False))
+
+
+def _name(cell: str) -> str:
+    return " ".join(cell.replace("\u200b", "").split())
+
+
+def _checked_names(cells: Sequence[str], where: str) -> list[str]:
+    names = list(map(_name, cells))
+    while names and not names[-1]:
+        names.pop()  # a spreadsheet saves the empty columns that were ever formatted
+    if not names or "" in names:
+        raise Refused(f"{where}: column {[*names, ''].index('') + 1} has no name; name it, or {_TITLE_HINT}")
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise Refused(f"{where}: {count} columns are named {name!r}; rename them")
+    return names

@@ -1,0 +1,117 @@
+"""Encode the keys and values of `ottla produce` with schemas from a registry."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ottla.cli.commands.produce.cells import Numbers, convert, load_json
+from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
+from ottla.cli.common.output import Refused
+from ottla.cli.common.schema_registry import read_schema, split_version, using
+from ottla.client.registry.client import RegistryClient, load_shape
+from ottla.client.registry.errors import RegistryError
+from ottla.client.registry.serializers import Encoding, RegistrySerializer
+from ottla.schemas.json_text import shown
+from ottla.schemas.model import SchemaType
+from ottla.schemas.shapes import Kind, Shape
+
+
+class SchemaEncoder:
+    """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match."""
+
+    def __init__(self, encoding: Encoding, shape: Shape, decimal_mark: str | None) -> None:
+        self._encoding = encoding
+        self._shape = shape
+        self._numbers = Numbers(decimal_mark, is_exact=encoding.schema.type is not SchemaType.PROTOBUF)
+        self._by_spelling = {_spelling(name): name for name in shape.fields}
+
+    @property
+    def is_scalar(self) -> bool:
+        """Whether the schema takes neither records nor arrays."""
+        return bool(self._shape.kinds) and Kind.STRUCTURE not in self._shape.kinds
+
+    def from_json(self, text: str) -> bytes:
+        """Encode a JSON document."""
+        return self._encoding(load_json(text, self._numbers))
+
+    def from_text(self, text: str) -> bytes:
+        """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
+        is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
+        return self.from_cell(text, ",") if self.is_scalar and not is_quoted else self.from_json(text)
+
+    def from_cell(self, text: str, separator: str) -> bytes:
+        """Encode one cell as the whole key or value."""
+        return self._encoding(convert(text, self._shape.kinds, self._numbers._replace(separator=separator)))
+
+    def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
+        """Encode a record whose fields are the cells. None is null."""
+        if self.is_scalar and len(cells) == 1:
+            return self.from_cell(next(iter(cells.values())) or "", separator)
+        numbers = self._numbers._replace(separator=separator)
+        record: dict[str, Any] = {}
+        columns: dict[str, str] = {}
+        for column, text in cells.items():
+            name = self._field_of(column)
+            if columns.setdefault(name, column) != column:
+                raise ValueError(f"the columns {shown(columns[name])} and {shown(column)} both match the field {name}")
+            field = self._shape.fields.get(name) or Shape(Kind.TEXT, is_optional=True)
+            is_text = Kind.TEXT in field.kinds or not field.kinds
+            try:
+                if text and (is_text or text.strip()):
+                    record[name] = convert(text, field.kinds, numbers)
+                elif Kind.NULL in field.kinds:
+                    record[name] = None
+                elif not field.is_optional:
+                    if text is None or not is_text:
+                        raise ValueError("the cell is empty, but the field has no default and cannot be null")
+                    record[name] = ""
+            except ValueError as error:
+                raise ValueError(f"column {shown(column)}: {error}") from None
+        return self._encoding(record)
+
+    def _field_of(self, column: str) -> str:
+        fields = self._shape.fields
+        name = column if column in fields else self._by_spelling.get(_spelling(column))
+        if name is None and not self._shape.is_open:
+            listed = ", ".join(list(fields)[:50])
+            raise ValueError(
+                f"the schema has no field for the column {shown(column)}; use --drop-column, or one of {listed}"
+            )
+        return name or column
+
+
+def _spelling(name: str) -> str:
+    """The header `Order ID` matches the field `order_id` or `orderId`."""
+    return "".join(filter(str.isalnum, name)).casefold() or name
+
+
+async def load_encoders(registry: RegistryClient, topic: str, schemas: SchemaOptions) -> list[SchemaEncoder | None]:
+    """Register or find the schemas for keys and for values. Raises `Refused`."""
+    async with using(registry):
+        return [
+            choice and await _load_encoder(registry, topic, choice, schemas.decimal_mark, is_key=is_key)
+            for choice, is_key in ((schemas.key, True), (schemas.value, False))
+        ]
+
+
+async def _load_encoder(
+    registry: RegistryClient, topic: str, choice: SchemaChoice, decimal_mark: str | None, *, is_key: bool
+) -> SchemaEncoder:
+    subject, version = split_version(choice.subject or f"{topic}-{'key' if is_key else 'value'}")
+    schema = None if choice.file is None else read_schema(choice.file, choice.kind)
+    if schema is not None and version is not None:
+        raise Refused(f"{choice.subject} names a version, so it cannot be used with a schema file")
+    serializer = RegistrySerializer(
+        registry, schema, subject=subject, version=version, message=choice.message, from_json=True
+    )
+    try:
+        encoding = await serializer.prepare(topic, is_key=is_key)
+    except RegistryError as error:
+        if not error.is_not_found or schema is not None:
+            raise
+        flag = "--key-schema" if is_key else "--schema"
+        raise Refused(f"{str(error).rstrip('.')}; see `ottla schemas list`, or register one with {flag} FILE") from None
+    if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
+        raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
+    return SchemaEncoder(encoding, await load_shape(registry, encoding.schema, subject, choice.message), decimal_mark)

@@ -1,0 +1,107 @@
+"""The options of `ottla produce` for CSV and for schemas. Each group reaches the command as one argument."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import wraps
+from typing import Any, NamedTuple, cast
+
+import click
+
+from ottla.cli.commands.produce.csv_input import CsvOptions
+from ottla.cli.common.options import F, registry_option, schema_type_option
+
+
+class SchemaChoice(NamedTuple):
+    """The schema for keys or values: a file to register, or a version that the subject has."""
+
+    file: str | None
+    subject: str | None
+    kind: str | None
+    message: str | None = None
+
+
+class SchemaOptions(NamedTuple):
+    """The schemas to encode with; None leaves keys or values as they are."""
+
+    key: SchemaChoice | None
+    value: SchemaChoice | None
+    decimal_mark: str | None
+
+
+def _with_options(command: F, options: Sequence[Callable[[F], F]]) -> F:
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def csv_options(command: F) -> F:
+    """Add --separator, --skip-lines, --columns and --drop-column, passed as `csv`."""
+
+    @wraps(command)
+    def invoke(
+        *, separator: str | None, skip_lines: int, columns: str | None, dropped: tuple[str, ...], **arguments: Any
+    ) -> Any:
+        separator = "\t" if separator in (r"\t", "tab") else separator
+        if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
+            raise click.BadParameter(f"expected one character, got {separator!r}", param_hint="--separator")
+        csv = CsvOptions(separator, skip_lines, None if columns is None else columns.split(","), dropped)
+        return command(csv=csv, **arguments)
+
+    options = (
+        click.option(
+            "--separator", metavar="CHAR", help=r"Between CSV cells; by default , ; \t or | as in the header."
+        ),
+        click.option(
+            "--skip-lines", type=click.IntRange(min=0), default=0, metavar="N", help="Lines above the CSV header."
+        ),
+        click.option("--columns", metavar="NAME,...", help="The names for CSV that has no header."),
+        click.option("--drop-column", "dropped", multiple=True, metavar="NAME", help="Leave a column out of values."),
+    )
+    return _with_options(cast(F, invoke), options)
+
+
+def schema_options(command: F) -> F:
+    """Add the options that select schemas, passed as `schemas`."""
+
+    @wraps(command)
+    def invoke(
+        *,
+        encode: bool,
+        schema: str | None,
+        subject: str | None,
+        message: str | None,
+        encode_key: bool,
+        key_schema: str | None,
+        key_subject: str | None,
+        kind: str | None,
+        decimal_mark: str | None,
+        **arguments: Any,
+    ) -> Any:
+        from ottla.cli.common.client_config import is_given
+
+        if "" in (subject, key_subject, message):
+            raise click.UsageError("--subject, --key-subject and --message must not be empty")
+        key = SchemaChoice(key_schema, key_subject, kind) if encode_key or key_schema or key_subject else None
+        encode = encode or bool(schema or subject or message) or (key is None and is_given("registry"))
+        if kind and not (schema or key_schema):
+            raise click.UsageError("--type requires --schema or --key-schema")
+        if decimal_mark and not (encode or key):
+            raise click.UsageError("--decimal-mark requires a schema; without one, cells stay text")
+        value = SchemaChoice(schema, subject, kind, message) if encode else None
+        return command(schemas=SchemaOptions(key, value, decimal_mark), **arguments)
+
+    file = click.Path(exists=True, dir_okay=False)
+    options = (
+        click.option("-e", "--encode", is_flag=True, help="Encode values with the latest schema of TOPIC-value."),
+        click.option("--schema", type=file, help="Encode values with this schema, and register it if it is new."),
+        click.option("--subject", metavar="NAME[:VERSION]", help="Encode values with this subject's schema."),
+        click.option("--message", metavar="NAME", help="The Protobuf message of the values; by default the first."),
+        click.option("--encode-key", is_flag=True, help="Encode keys with the latest schema of TOPIC-key."),
+        click.option("--key-schema", type=file, help="Like --schema, for keys."),
+        click.option("--key-subject", metavar="NAME[:VERSION]", help="Like --subject, for keys."),
+        schema_type_option,
+        click.option("--decimal-mark", type=click.Choice([".", ","]), help="Decides what a cell such as 1,234 means."),
+        registry_option,
+    )
+    return _with_options(cast(F, invoke), options)

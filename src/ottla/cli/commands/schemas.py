@@ -1,0 +1,420 @@
+"""`ottla schemas`: manage the subjects of any Confluent-compatible schema registry."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from itertools import chain
+from typing import Final, NoReturn, TypeVar
+
+import click
+
+from ottla.cli.common.options import F, bootstrap_option, examples, json_option, registry_option, schema_type_option
+from ottla.cli.common.output import (
+    DONE,
+    FAILED,
+    Refused,
+    count_text,
+    print_json,
+    print_line,
+    print_table,
+    print_text,
+    run,
+    say,
+    warn,
+)
+from ottla.cli.common.safety import force_option, unless_forced
+from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
+from ottla.client.admin.rules import UnsafeChange
+from ottla.client.registry.client import LATEST, RegistryClient
+from ottla.client.registry.diff import diff_lines, readable_text
+from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
+from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
+from ottla.config.values import INT32_MAX
+from ottla.schemas.compatibility import Level
+from ottla.schemas.model import InvalidSchema
+
+CONCURRENT_REQUESTS: Final = 16
+_COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}
+_SCHEMA_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
+
+T = TypeVar("T")
+
+
+def _subject(text: str) -> str:
+    if not text:
+        raise ValueError("the subject must not be empty")
+    return text
+
+
+def _version(text: str | int) -> int | str:
+    if text != LATEST and not (str(text).isdecimal() and 0 < int(text) <= INT32_MAX):
+        raise ValueError(f"expected a version from 1, or latest; got {text!r}")
+    return text if text == LATEST else int(text)
+
+
+def _common_options(command: F) -> F:
+    return json_option(registry_option(bootstrap_option(command)))
+
+
+def _file_options(command: F) -> F:
+    text = "The registered schema that FILE imports or uses as NAME."
+    references = click.option("-r", "--reference", "references", multiple=True, metavar="NAME=SUBJECT[:N]", help=text)
+    return schema_type_option(references(command))
+
+
+_normalize_option: Final = click.option("--normalize", is_flag=True, help="Use the schema's normal form.")
+_deleted_option: Final = click.option("--deleted", is_flag=True, help="Include what is soft-deleted.")
+
+
+def _run(work: Callable[[RegistryClient], Awaitable[int]]) -> NoReturn:
+    registry = registry_client()
+
+    async def connected() -> int:
+        async with using(registry):
+            return await work(registry)
+
+    run(connected())
+
+
+async def _unless_missing(request: Awaitable[T]) -> T | None:
+    try:
+        return await request
+    except RegistryError as error:
+        if not error.is_not_found:
+            raise
+        return None
+
+
+@click.group()
+def schemas() -> None:
+    """Manage Avro, Protobuf and JSON schemas in a schema registry.
+
+    A subject holds the versions of one schema. Those of a topic's records are TOPIC-value and TOPIC-key.
+    """
+
+
+# ---- changing
+
+
+@schemas.command(epilog=examples("ottla schemas register orders-value order.avsc"))
+@click.argument("subject", type=_subject)
+@click.argument("file", type=_SCHEMA_FILE)
+@_file_options
+@_normalize_option
+@_common_options
+def register(
+    subject: str, file: str, kind: str | None, references: Sequence[str], normalize: bool, as_json: bool, bootstrap: str
+) -> None:
+    """Add the schema in FILE as the next version of SUBJECT, unless the subject has it already."""
+
+    async def work(registry: RegistryClient) -> int:
+        schema = read_schema(file, kind, await resolve_references(registry, references))
+        found = await _unless_missing(registry.lookup(subject, schema, normalize=normalize))
+        is_new = found is None
+        if found is None:
+            await registry.register(subject, schema, normalize=normalize)
+            found = await registry.lookup(subject, schema, normalize=normalize)
+        if as_json:
+            print_json({**_summary(found), "is_new": is_new})
+        else:
+            print_line(f"{subject} version {found.version} {'registered' if is_new else 'exists'} with id {found.id}")
+        return DONE
+
+    _run(work)
+
+
+@schemas.command(
+    epilog=examples("ottla schemas compatibility", "ottla schemas compatibility orders-value --set full_transitive")
+)
+@click.argument("subject", type=_subject, required=False)
+@click.option(
+    "--set", "level", type=click.Choice([level.lower() for level in Level], case_sensitive=False), help="The new level."
+)
+@click.option("--unset", is_flag=True, help="Return to the default.")
+@_common_options
+def compatibility(subject: str | None, level: str | None, unset: bool, as_json: bool, bootstrap: str) -> None:
+    """Show or change the compatibility level of SUBJECT, or the registry's default."""
+    if level and unset:
+        raise click.UsageError("--set and --unset are mutually exclusive")
+
+    async def work(registry: RegistryClient) -> int:
+        if level or unset:
+            await registry.set_compatibility(level, subject)
+        current = await registry.compatibility(subject)
+        if as_json:
+            print_json({"subject": subject, "compatibility": current})
+        else:
+            print_line(current)
+        return DONE
+
+    _run(work)
+
+
+# ---- reading
+
+
+@schemas.command("list", epilog=examples("ottla schemas list", "ottla schemas list orders --json"))
+@click.argument("prefix", required=False)
+@_deleted_option
+@_common_options
+def list_subjects(prefix: str | None, deleted: bool, as_json: bool, bootstrap: str) -> None:
+    """List subjects, or those that start with PREFIX, each with its latest version."""
+
+    async def work(registry: RegistryClient) -> int:
+        async def latest(subject: str) -> RegisteredSchema | None:
+            found = await _unless_missing(registry.version(subject))
+            if found is None and (numbers := await _unless_missing(registry.versions(subject, deleted=deleted))):
+                return await registry.version(subject, numbers[-1], deleted=deleted)
+            return found
+
+        live = await registry.subjects(prefix=prefix)
+        names = await registry.subjects(prefix=prefix, deleted=True) if deleted else live
+        gone = set(names) - set(live)
+        rows = await _in_groups([partial(latest, name) for name in names])
+        _print_versions([(row, row.subject in gone) for row in rows if row], deleted, as_json)
+        return DONE
+
+    _run(work)
+
+
+@schemas.command(epilog=examples("ottla schemas versions orders-value"))
+@click.argument("subject", type=_subject)
+@_deleted_option
+@_common_options
+def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None:
+    """List the versions of SUBJECT."""
+
+    async def work(registry: RegistryClient) -> int:
+        numbers = await registry.versions(subject, deleted=deleted)
+        live = set(await _unless_missing(registry.versions(subject)) or () if deleted else numbers)
+        rows = await _in_groups([partial(registry.version, subject, number, deleted=deleted) for number in numbers])
+        _print_versions([(row, row.version not in live) for row in rows], deleted, as_json)
+        return DONE
+
+    _run(work)
+
+
+async def _in_groups(requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+    results: list[T] = []
+    for start in range(0, len(requests), CONCURRENT_REQUESTS):
+        group = (request() for request in requests[start : start + CONCURRENT_REQUESTS])
+        for result in await asyncio.gather(*group, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+    return results
+
+
+def _summary(found: RegisteredSchema) -> dict[str, object]:
+    return {"subject": found.subject, "version": found.version, "id": found.id, "type": found.schema.type.value}
+
+
+def _print_versions(rows: Sequence[tuple[RegisteredSchema, bool]], with_state: bool, as_json: bool) -> None:
+    if as_json:
+        print_json([{**_summary(found), "is_deleted": is_deleted} for found, is_deleted in rows])
+    else:
+        print_table(
+            ["subject", "version", "id", "type", *["deleted"] * with_state],
+            ([*_summary(found).values(), *["yes" if is_deleted else "no"] * with_state] for found, is_deleted in rows),
+        )
+
+
+@schemas.command(
+    epilog=examples("ottla schemas show orders-value", "ottla schemas show orders-value 1", "ottla schemas show --id 1")
+)
+@click.argument("subject", type=_subject, required=False)
+@click.argument("version", type=_version, default=LATEST)
+@click.option("--id", "schema_id", metavar="ID", help="Show the schema with this id or GUID instead.")
+@_deleted_option
+@_common_options
+def show(
+    subject: str | None, version: int | str, schema_id: str | None, deleted: bool, as_json: bool, bootstrap: str
+) -> None:
+    """Print a version of SUBJECT, by default the latest. Its id and references go to standard error."""
+    if bool(subject) == bool(schema_id):
+        raise click.UsageError("give either SUBJECT or --id")
+    number = int(schema_id) if schema_id and schema_id.isdecimal() else None
+
+    async def work(registry: RegistryClient) -> int:
+        fields: dict[str, object]
+        if subject is None:
+            schema = await registry.schema(str(schema_id) if number is None else number)
+            guid = schema_id if number is None else None
+            fields = {"subject": None, "version": None, "id": number, "type": schema.type.value, "guid": guid}
+        else:
+            found = await registry.version(subject, version, deleted=deleted)
+            schema, fields = found.schema, {**_summary(found), "guid": found.guid}
+        if as_json:
+            print_json({**fields, "references": [asdict(each) for each in schema.references], "schema": schema.text})
+            return DONE
+        say(", ".join(f"{name} {value}" for name, value in fields.items() if value is not None and name != "guid"))
+        for each in schema.references:
+            say(f"reference {each.name}={each.subject}:{each.version}")
+        print_text(readable_text(schema))
+        return DONE
+
+    _run(work)
+
+
+# ---- comparing
+
+
+@schemas.command(epilog=examples("ottla schemas check orders-value order.avsc"))
+@click.argument("subject", type=_subject)
+@click.argument("file", type=_SCHEMA_FILE)
+@click.option("--version", type=_version, metavar="N", help="Compare only with this version, which must exist.")
+@_file_options
+@_normalize_option
+@_common_options
+def check(
+    subject: str,
+    file: str,
+    version: int | str | None,
+    kind: str | None,
+    references: Sequence[str],
+    normalize: bool,
+    as_json: bool,
+    bootstrap: str,
+) -> None:
+    """Test whether the schema in FILE could be registered under SUBJECT, and exit with 1 if not.
+
+    Nothing is changed. Any valid schema passes for a subject that does not exist yet, with a warning.
+    """
+
+    async def verdict_on(registry: RegistryClient, schema: Schema) -> Verdict:
+        if version is not None:
+            await registry.version(subject, version)  # registries accept a missing `latest`
+        elif not await _unless_missing(registry.versions(subject)):
+            warn(f"subject {subject!r} does not exist, so this would be its first version")
+            await registry.parse(schema, subject=subject, registered=False)
+            return Verdict(True)
+        elif await _unless_missing(registry.lookup(subject, schema, normalize=normalize)):
+            return Verdict(True)  # registering an earlier version again changes nothing
+        return await registry.check(subject, schema, version=version, normalize=normalize)
+
+    async def work(registry: RegistryClient) -> int:
+        schema = read_schema(file, kind, await resolve_references(registry, references))
+        try:
+            verdict = await verdict_on(registry, schema)
+        except (InvalidSchema, RegistryError) as error:
+            if isinstance(error, RegistryError) and error.code != INVALID_SCHEMA:
+                raise
+            verdict = Verdict(False, [str(error)])
+        if as_json:
+            print_json({"subject": subject, "is_compatible": verdict.is_compatible, "messages": list(verdict.messages)})
+        else:
+            print_line(f"{file} is {'compatible' if verdict.is_compatible else 'not compatible'} with {subject}")
+            for message in verdict.messages:
+                print_line(f"  {message}")
+        return DONE if verdict.is_compatible else FAILED
+
+    _run(work)
+
+
+@schemas.command(
+    epilog=examples("ottla schemas diff orders-value 1 latest", "ottla schemas diff orders-value --file order.avsc")
+)
+@click.argument("subject", type=_subject)
+@click.argument("old", type=_version, required=False)
+@click.argument("new", type=_version, required=False)
+@click.option("--file", type=_SCHEMA_FILE, help="Compare OLD, by default the latest version, with this file.")
+@_file_options
+@click.option("--exit-code", is_flag=True, help="Exit with 1 if there is a difference.")
+@_common_options
+def diff(
+    subject: str,
+    old: int | str | None,
+    new: int | str | None,
+    file: str | None,
+    kind: str | None,
+    references: Sequence[str],
+    exit_code: bool,
+    as_json: bool,
+    bootstrap: str,
+) -> None:
+    """Show the changes from version OLD to version NEW of SUBJECT, by default between the last two."""
+    if new is not None if file else kind or references:
+        raise click.UsageError("NEW cannot be used with --file, and --type and --reference require it")
+
+    async def reprinted(registry: RegistryClient, schema: Schema) -> Schema:
+        """A registry reformats what it stores, which is no difference."""
+        return replace(schema, text=(await registry.parse(schema, subject=subject)).printed())
+
+    async def work(registry: RegistryClient) -> int:
+        if old is None and file is None:
+            if len(numbers := await registry.versions(subject)) < 2:
+                raise Refused(f"subject {subject!r} has only one version; compare it with a file with --file")
+            before = await registry.version(subject, numbers[-2])
+        else:
+            before = await registry.version(subject, old or LATEST)
+        if file is None:
+            after = await registry.version(subject, new or LATEST)
+            new_name, lines = f"{subject}:{after.version}", diff_lines(before.schema, after.schema)
+        else:
+            used = await resolve_references(registry, references) or before.schema.references
+            pair = [await reprinted(registry, each) for each in (before.schema, read_schema(file, kind, used))]
+            new_name, lines = file, diff_lines(pair[0], pair[1])
+        old_name = f"{subject}:{before.version}"
+        if as_json:
+            print_json({"old": old_name, "new": new_name, "lines": lines})
+        elif lines:
+            for line in chain([f"--- {old_name}", f"+++ {new_name}"], lines):
+                print_text(line, _COLORS.get(line[0]))
+        else:
+            say(f"{old_name} and {new_name} are the same")
+        return FAILED if lines and exit_code else DONE
+
+    _run(work)
+
+
+# ---- deleting
+
+
+def _check_reversible(is_permanent: bool) -> None:
+    if is_permanent:
+        raise UnsafeChange("after a permanent deletion, records that use these schemas cannot be decoded")
+
+
+@schemas.command(
+    epilog=examples(
+        "ottla schemas delete orders-value 1 --dry-run", "ottla schemas delete orders-value --permanent --force"
+    )
+)
+@click.argument("subject", type=_subject)
+@click.argument("version", type=_version, required=False)
+@click.option("--permanent", is_flag=True, help="Remove the schemas for good, also if they are soft-deleted.")
+@click.option("-n", "--dry-run", is_flag=True, help="Only show what would be deleted.")
+@force_option
+@_common_options
+def delete(
+    subject: str, version: int | str | None, permanent: bool, dry_run: bool, force: bool, as_json: bool, bootstrap: str
+) -> None:
+    """Delete SUBJECT, or one VERSION of it. Without --permanent, existing records can still be decoded."""
+    with unless_forced(force or dry_run):
+        _check_reversible(permanent)
+
+    async def work(registry: RegistryClient) -> int:
+        if version is None:
+            numbers = await registry.versions(subject, deleted=permanent)
+        else:
+            numbers = [(await registry.version(subject, version, deleted=permanent and version != LATEST)).version]
+        if not dry_run:
+            remove: Callable[..., Awaitable[object]] = partial(registry.delete_subject, subject)
+            if version is not None:
+                remove = partial(registry.delete_version, subject, numbers[0])
+            await (_unless_missing(remove()) if permanent else remove())  # a soft deletion must come first
+            if permanent:
+                await remove(permanent=True)
+        if as_json:
+            print_json({"subject": subject, "versions": numbers, "is_permanent": permanent, "is_applied": not dry_run})
+        else:
+            what = f"version {numbers[0]}" if version else f"with {count_text(len(numbers), 'version')}"
+            print_line(f"{subject} {what} {'would be ' * dry_run}deleted{' permanently' * permanent}")
+            if dry_run:
+                say("nothing was changed; omit --dry-run to apply")
+        return DONE
+
+    _run(work)

@@ -1,0 +1,114 @@
+"""The schema registry of the running command, and the schema files and references that commands take."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import sys
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, nullcontext
+from http import HTTPStatus
+from pathlib import PurePath
+from typing import Final
+
+import click
+
+from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.options import DEFAULT_BOOTSTRAP, DEFAULT_REGISTRY
+from ottla.cli.common.output import Refused, Unreachable
+from ottla.client.registry.client import RegistryClient
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.registry.model import Schema
+from ottla.client.registry.settings import RegistrySettings
+from ottla.schemas.extra import MissingExtra
+from ottla.schemas.json_text import load
+from ottla.schemas.limits import MAX_SCHEMA_BYTES
+from ottla.schemas.model import InvalidSchema, InvalidValue, Reference, SchemaType
+
+_SETTINGS: Final = RegistrySettings(request_timeout_ms=10_000, max_retries=1)
+"""Less patient than a program's, because a user is waiting."""
+
+_SUFFIXES: Final = {".avsc": SchemaType.AVRO, ".avro": SchemaType.AVRO, ".proto": SchemaType.PROTOBUF}
+_ONLY_IN_AVRO: Final = ("record", "error", "enum", "fixed", "map", "int", "long", "float", "double", "bytes")
+_ONLY_IN_JSON: Final = frozenset({"$schema", "$id", "$ref", "properties", "oneOf", "anyOf", "allOf"})
+
+
+def registry_client() -> RegistryClient:
+    """Return a client for the running command's registry. Raises `click.ClickException` or `ConfigError`."""
+    properties = client_properties()
+    url = properties.get("schema.registry.url")
+    if url is None and properties.bootstrap != DEFAULT_BOOTSTRAP:  # a local registry's ids mean nothing elsewhere
+        raise click.UsageError("name the cluster's registry with --registry URL, OTTLA_REGISTRY or schema.registry.url")
+    try:
+        return RegistryClient(url or DEFAULT_REGISTRY, settings=properties.registry_settings(_SETTINGS))
+    except MissingExtra as error:
+        raise click.ClickException(str(error)) from None
+
+
+@asynccontextmanager
+async def using(registry: RegistryClient) -> AsyncIterator[None]:
+    """Reuse connections during a block, and turn the registry's errors into those of a command."""
+    try:
+        async with registry:
+            yield
+    except RegistryUnavailable as error:
+        raise Unreachable(f"{error}. Is a registry running? Set its address with --registry URL") from None
+    except RegistryError as error:
+        hint = "; use -X basic.auth.user.info=USER:PASSWORD, or -X basic.auth.credentials.source=SASL_INHERIT"
+        lacks_login = error.status == HTTPStatus.UNAUTHORIZED and "requires credentials" in str(error)
+        raise Refused(" ".join(str(error).split()).rstrip(".") + hint * lacks_login) from None
+    except (InvalidSchema, InvalidValue) as error:
+        raise Refused(str(error)) from None
+
+
+def split_version(text: str) -> tuple[str, int | None]:
+    """Split SUBJECT[:VERSION]. `latest` is the same as no version."""
+    found = re.fullmatch(r"(.+):([0-9]{1,10}|latest)", text)
+    return (text, None) if found is None else (found[1], None if found[2] == "latest" else int(found[2]))
+
+
+async def resolve_references(registry: RegistryClient, pairs: Iterable[str]) -> list[Reference]:
+    """Parse NAME=SUBJECT[:VERSION], looking up the latest version where none is given."""
+    references = []
+    for pair in pairs:
+        name, _, target = pair.partition("=")
+        if not (name and target):
+            raise click.BadParameter(f"expected NAME=SUBJECT[:VERSION], got {pair!r}", param_hint="--reference")
+        subject, version = split_version(target)
+        references.append(
+            Reference(name, subject, (await registry.version(subject)).version if version is None else version)
+        )
+    return references
+
+
+def read_schema(path: str, kind: str | None = None, references: Iterable[Reference] = ()) -> Schema:
+    """Read a schema file, or standard input for `-`. Without `kind`, the name or content decides. Raises `Refused`."""
+    source = "standard input" if path == "-" else path
+    with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+        data = file.read(2 * MAX_SCHEMA_BYTES + 1)  # UTF-16 takes twice the space
+    if len(data) > 2 * MAX_SCHEMA_BYTES:
+        raise Refused(f"{source} exceeds the limit of {MAX_SCHEMA_BYTES:,} bytes for a schema")
+    try:
+        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise Refused(f"{source}, line {line}: not UTF-8; save the schema as UTF-8") from None
+    if "\0" in text or not text.strip():
+        raise Refused(f"{source} is {'not UTF-8 text' if text.strip() else 'empty'}; expected a schema")
+    text = re.sub(r"\r\n?", "\n", text)
+    found = SchemaType(kind.upper()) if kind else _SUFFIXES.get(PurePath(path).suffix.lower())
+    return Schema(text, found or _detect_type(text, source), tuple(references))
+
+
+def _detect_type(text: str, source: str) -> SchemaType:
+    if re.search(r"^\s*((syntax|edition)\s*=|message\s+\w+\s*\{)", text, re.MULTILINE):
+        return SchemaType.PROTOBUF
+    try:
+        document = load(text, comments=True)
+    except InvalidSchema as error:
+        raise Refused(f"{source}: {error}") from None
+    if isinstance(document, str | list) or (isinstance(document, dict) and document.get("type") in _ONLY_IN_AVRO):
+        return SchemaType.AVRO
+    if isinstance(document, dict) and (document.keys() & _ONLY_IN_JSON or document.get("type") == "object"):
+        return SchemaType.JSON
+    raise Refused(f"{source}: cannot tell the schema's format; give it with --type avro, json or protobuf")

@@ -1,0 +1,112 @@
+"""`produce --input csv` and `--key-field`, without a schema."""
+
+import codecs
+import json
+import uuid
+
+import pytest
+
+from ottla.cli.common import input_lines
+
+PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
+RECORDS = [("1", '{"id":"1","name":"Müller","note":"a, \\"b\\"\\nc"}'), ("2", '{"id":"2","name":"bob","note":""}')]
+SEMICOLONS = 'id;name;note\n1;Müller;"a, ""b""\nc"\n2;bob;\n'
+
+
+@pytest.fixture
+def load(ottla):
+    """Return a function that produces to a new topic, and returns the result and the stored keys and values."""
+
+    def produce(data, *words):
+        topic = uuid.uuid4().hex
+        ottla("topics", "create", topic)
+        result = ottla("produce", topic, "-q", *words, stdin=data if isinstance(data, bytes) else data.encode())
+        lines = ottla("consume", topic, "--until", "end", "--json").out.splitlines()
+        return result, [(record["key"], record["value"]) for record in map(json.loads, lines)]
+
+    return produce
+
+
+FORMS = {
+    "plain": PLAIN,
+    "no final newline": PLAIN.rstrip(),
+    "CRLF": PLAIN.replace("\n", "\r\n"),
+    "CR": PLAIN.replace("\n", "\r"),
+    "semicolons": SEMICOLONS,
+    "tabs in UTF-16": SEMICOLONS.replace(";", "\t").replace("\n", "\r\n").encode("utf-16"),
+    "big-endian UTF-16": codecs.BOM_UTF16_BE + PLAIN.encode("utf-16-be"),
+    "byte order mark and quotes": "\ufeff" + PLAIN.replace("id", '"id"'),
+    "sep line": "\ufeffsep=:\r\n" + SEMICOLONS.replace(";", ":"),
+    "empty rows": "\n;;\n" + SEMICOLONS.replace("\n2", '\n\n ;"";\n2') + ";;\n\x1a",
+    "empty columns": 'id,name,note,,\n1,Müller,"a, ""b""\nc",,\n2,bob,,,\n',
+    "padded header": PLAIN.replace("id,name,note", " id ,name\xa0,note "),
+    "spaces after separators": 'id, name, note\n1, Müller, "a, ""b""\nc"\n2, bob, \n',
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch, form):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", 3)  # splits marks, characters, line ends and quoted cells
+    assert load(FORMS[form], "-i", "csv", "--key-field", "id") == ((0, "", ""), RECORDS)
+
+
+@pytest.mark.parametrize(
+    ("data", "message", "sent"),
+    [
+        ('a,b\n1,"x\ny"\n3\n4,5\n', "line 4: 1 cell, but the header has 2 (a, b)", 1),
+        ("a,b\n1,2\n3,4,5\n", "line 3: 3 cells, but the header has 2", 1),
+        ('a,b\n1,2\n3,"4\n5,6\n', "line 3: a quoted cell is never closed", 1),
+        ('a,b\n1,"2\n3,"4"\n', "line 2: text follows a closing quote in line 3", 0),
+        ("a,b, a\n1,2,3\n", "line 1: 2 columns are named 'a'", 0),
+        ("a,,b\n1,2,3\n", "line 1: column 2 has no name", 0),
+        ("a;b,c\n1;2\n", "choose with --separator", 0),
+        ("Orders\na;b\n1;2\n", "--skip-lines", 0),
+        ("# Exported\n# today\na,b\n", "line 1 looks like a comment", 0),
+        ("a,b\n1,2\nü,3\n".encode("cp1252"), "line 3: not valid Unicode text", 1),
+        ("a,b\n1,2\n".encode("utf-16-le"), "looks like UTF-16", 0),
+        (b"PK\x03\x04\xff\n", "is a gzip or zip file", 0),
+        ('a,b\n1,2\n3,"' + "x\n" * 600_000, "line 3, where a quoted cell starts: the input exceeds", 1),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_a_bad_file_is_refused_with_its_cause_after_the_rows_before_it(load, data, message, sent):
+    result, records = load(data, "-i", "csv")
+    assert (result.code, len(records)) == (1, sent)
+    assert message in result.err
+
+
+def test_options_describe_what_the_file_does_not_show(load):
+    words = "-i csv --skip-lines 1 --separator : --columns a,b --null - --encoding cp1252 --key-field B --key-field a"
+    _, records = load("Orders\nü:-\n".encode("cp1252"), *words.split())
+    assert records == [('{"B":null,"a":"ü"}', '{"a":"ü","b":null}')]
+
+
+def test_a_dropped_column_may_still_be_the_key(load):
+    assert load("a,b\n1,2", "-i", "csv", "--key-field", "a", "--drop-column", "a")[1] == [("1", '{"b":"2"}')]
+
+
+def test_a_repeated_or_missing_header_is_reported(load):
+    result, records = load("a,b\n1,2\n\ufeffa,b\n,4\n", "-i", "csv", "--key-field", "a")
+    assert [key for key, _ in records] == ["1", None]
+    assert "line 3 repeats the header" in result.err
+    assert "is empty" in load("", "-i", "csv")[0].err
+    assert "--columns" in load("1,2\n3,4\n", "-i", "csv")[0].err
+    assert (
+        "no column 'c' for the key; the header has a, b" in load("a,b\n1,2\n", "-i", "csv", "--key-field", "c")[0].err
+    )
+
+
+def test_the_key_comes_from_a_json_field_and_the_value_is_unchanged(load):
+    lines = ['{"user": {"id": 1.50}}', '{"user.id": "ü"}', '{"user": {"id": null}}']
+    result, records = load("\n".join([*lines, "", '{"user": {}}']), "--key-field", "user.id")
+    assert records == list(zip(["1.50", "ü", None], lines, strict=True))
+    assert "line 5: there is no field 'id' for the key" in result.err
+    envelopes = '{"value": {"id": 7}}\n{"key": "7", "value": null}'
+    assert load(envelopes, "-i", "json", "--key-field", "id")[1] == [("7", '{"id":7}'), ("7", None)]
+
+
+@pytest.mark.parametrize(
+    "words", ["--separator ;", "-i csv -D ;", "-i csv --separator ab", "--key-field a --key b", "--decimal-mark ,"]
+)
+def test_options_that_would_be_ignored_are_refused(ottla, words):
+    assert ottla("produce", "t", *words.split()).code == 2
