@@ -13,8 +13,11 @@ from ottla.console.settings import RegistryTarget
 from ottla.records.record import Record
 from ottla.schemas import extra
 from ottla.schemas.wire import frame, frame_in_header
+from ottla.testing import EmbeddedBroker
 from tests.console.support import rows, text_of, values, visiting
 from tests.support.ports import find_free_port
+from tests.support.process import OTTLA, refused
+from tests.support.web import csrf_token, request, standalone_console
 
 NAME = {"name": "name", "type": "string"}
 AGE = {"name": "age", "type": "int", "default": 0, "doc": "<img src=x>"}
@@ -158,3 +161,22 @@ def test_without_a_registry_the_console_says_how_to_get_one(ottla_broker, monkey
             assert 'pip install ".[schemas]"' in (await client.get("/schemas")).text
 
     asyncio.run(check())
+
+
+def test_a_standalone_console_passes_a_login_to_the_registry_only_if_asked():
+    with EmbeddedBroker(secure=True) as broker:
+        config, url = broker.client_config(), broker.registry_url
+        form = {name: config[f"sasl.{key}"] for name, key in (("user", "username"), ("password", "password"))}
+        flags = ["--login", "--registry", url, *(f"-X{name}={value}" for name, value in config.items())]
+
+        def status(*more):
+            with standalone_console(broker.address, *flags, *more) as console:
+                login = form | {"mechanism": config["sasl.mechanism"], "csrf": csrf_token(console, "/login")}
+                cookie = request(console, "/login", login).headers["Set-Cookie"].partition(";")[0]
+                return request(console, "/schemas", Cookie=cookie).status
+
+        assert status() == 403
+        assert status("--registry-login") == 200
+        assert status("-Xbasic.auth.user.info={user}:{password}".format(**form)) == 200
+        code, message = refused([*OTTLA, "console", *flags, "-Xbasic.auth.credentials.source=SASL_INHERIT"])
+        assert (code, "use --registry-login" in message) == (2, True)

@@ -11,14 +11,21 @@ import click
 
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import bootstrap_option, examples
-from ottla.cli.common.output import DONE, Refused, run
+from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.security.sasl import SaslPlain
-from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings
+from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
+from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.web.listening import CannotListen, is_loopback, listen, url_of
 from ottla.web.logins import MECHANISMS
 
 
-@click.command(epilog=examples("ottla console", "ottla console --listen 127.0.0.1:8000 --read-only"))
+@click.command(
+    epilog=examples(
+        "ottla console",
+        "ottla console --registry http://localhost:8081",
+        "ottla console --listen 127.0.0.1:8000 --read-only",
+    )
+)
 @click.option(
     "--listen", "address", default="127.0.0.1:9081", show_default=True, metavar="HOST:PORT", help="The HTTP address."
 )
@@ -26,16 +33,33 @@ from ottla.web.logins import MECHANISMS
 @click.option("--login", is_flag=True, help="Ask each visitor for SASL credentials, even if some are configured.")
 @click.option("--allow-anonymous", is_flag=True, help="Listen off loopback even without a login.")
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the console.")
+@click.option(
+    "--registry",  # takes effect through `client_properties`
+    envvar="OTTLA_REGISTRY",
+    show_envvar=True,
+    metavar="URL",
+    help="A schema registry, for showing schemas and decoding records.",
+)
+@click.option("--registry-login", is_flag=True, help="Send each visitor's SASL credentials to the registry too.")
 @bootstrap_option
 def console(
-    address: str, read_only: bool, login: bool, allow_anonymous: bool, hosts: tuple[str, ...], bootstrap: str
+    address: str,
+    read_only: bool,
+    login: bool,
+    allow_anonymous: bool,
+    hosts: tuple[str, ...],
+    registry: str | None,
+    registry_login: bool,
+    bootstrap: str,
 ) -> None:
     """Serve the web console for a cluster until interrupted.
 
     Visitors act with the configured client credentials. With a SASL security.protocol but no credentials, they log in
     with their own.
     """
-    settings = replace(_connection_settings(bootstrap, login), is_read_only=read_only, allowed_hosts=hosts)
+    settings = _connection_settings(bootstrap, login)
+    target = _registry_target(has_logins=bool(settings.mechanisms), passes_login=registry_login)
+    settings = replace(settings, is_read_only=read_only, allowed_hosts=hosts, registry=target)
 
     async def work() -> int:
         try:
@@ -69,6 +93,24 @@ def _connection_settings(bootstrap: str, login: bool) -> ConsoleSettings:
     cluster = properties.cluster_settings(replace(CLIENT_DEFAULTS, connection=connection))
     preferred = (properties.get("sasl.mechanism") or "").upper()
     return ConsoleSettings(bootstrap, cluster, sorted(MECHANISMS, key=lambda name: name != preferred))
+
+
+def _registry_target(*, has_logins: bool, passes_login: bool) -> RegistryTarget | None:
+    properties = client_properties()
+    url = properties.get("schema.registry.url")
+    if passes_login and not (url and has_logins):
+        raise click.UsageError("--registry-login needs --registry and --login")
+    if url is None:
+        return None
+    sources = (properties.get(f"{kind}.auth.credentials.source", "") for kind in ("basic", "bearer"))
+    if has_logins and any(source.endswith("_INHERIT") for source in sources):
+        raise click.UsageError("visitors log in, so there are no SASL credentials to inherit; use --registry-login")
+    try:
+        require_extra()
+    except MissingExtra as error:
+        warn(str(error))
+        return None
+    return RegistryTarget(url, passes_login=passes_login, settings=properties.registry_settings(REGISTRY_DEFAULTS))
 
 
 async def _serve(settings: ConsoleSettings, listener: socket.socket) -> None:

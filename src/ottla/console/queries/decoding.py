@@ -8,8 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
-from ottla.client.registry.decoder import Decoded, RecordDecoder
-from ottla.config.values import INT32_MAX
+from ottla.client.registry.decoder import Decoded, RecordDecoder, named_schema
 from ottla.console.formats import Part, size
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
@@ -20,7 +19,6 @@ from ottla.protocol.primitives import DecodeError
 from ottla.protocol.schema import Message
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue
-from ottla.schemas.wire import unframe
 
 THREAD_BYTES: Final = 32 * 1024
 """Larger keys and values are decoded in a thread, so that other requests are served meanwhile."""
@@ -62,12 +60,10 @@ def may_name_schema(data: bytes | None, headers: Headers, *, is_key: bool) -> bo
 def _schema_id(data: bytes | None, headers: Headers, is_key: bool) -> int | str | None:
     """Return the id or GUID, or "" if the header that holds it is malformed."""
     try:
-        framed = None if data is None else unframe(data, headers, is_key=is_key)
+        named = None if data is None else named_schema(data, headers, is_key)
     except InvalidValue:
         return ""
-    if framed is None:
-        return None
-    return framed.id if 0 < (framed.id or 0) <= INT32_MAX else framed.guid
+    return None if named is None else named[0]
 
 
 class _RegistryDecoder(Decoder):
