@@ -28,10 +28,11 @@ class Auditor(Admin):
         """Whatever keeps failing for clients shows in readiness and metrics."""
         partitions = self.model.partitions()
         producer = TransactionalProducer(self.world, f"probe{self.random.randrange(4)}")
-        probes = [partial(self.append, one) for one in partitions]
-        probes += [partial(self._commit, producer.name, partitions[0]), producer.initialize]
+        appends = {partial(self.append, one): one.topic for one in partitions}
+        probes = [*appends, partial(self._commit, producer.name, partitions[0]), producer.initialize]
         for probe in self.random.sample(probes, 3):
-            if await self._keeps_failing(probe):
+            # Deleting the topic, even after the probe's last attempt, ends its problem.
+            if await self._keeps_failing(probe) and not (probe in appends and appends[probe].is_deleted):
                 failure = (probe, "fails with", repr(self.last_error))
                 require(self.world.machine.readiness_problems(), "false readiness", *failure)
                 if self.world.has_metrics:
