@@ -19,6 +19,10 @@ def enum(*symbols, **more):
         ('{"x": [1e10, 0.00025, 1.50, 7], "type": "int"}', '{"type":"int","x":[1.0E10,2.5E-4,1.5,7]}'),
         (r'{"type": "int", "x": "\u00fc\u001f\\u001f\ud800"}', r'{"type":"int","x":"ü\u001F\\u001f\uD800"}'),
         (
+            '{"type": "bytes", "logicalType": "decimal", "precision": 4}',
+            '{"type":"bytes","logicalType":"decimal","precision":4}',
+        ),
+        (
             '{"aliases": ["a.Old", "b.Old"], "x": 1, "size": 2, "doc": "d", "name": "a.F", "type": "fixed"}',
             '{"type":"fixed","name":"F","namespace":"a","doc":"d","size":2,"x":1,"aliases":["Old","b.Old"]}',
         ),
@@ -55,17 +59,18 @@ def test_normalizing_orders_properties_and_aliases_but_not_fields():
         ({"type": {"type": "int"}}, '"type" must be'),
         (record(a=record("S", b="Kilograms")), "a.b: unknown type 'Kilograms'"),
         (record(a={"type": "array"}), 'a: "items" is missing'),
-        (record(a=["int", {"type": "int", "logicalType": "date"}]), "duplicate union branch 'int'"),
-        (record(a=[["int"]]), "cannot contain a union"),
-        (record(a=enum("A"), b=enum("A")), "'E' is defined twice"),
+        (record(a=["int", {"type": "int", "logicalType": "date"}]), "a: int type already in Union"),
+        (record(a=[record("S"), "S"]), "a: duplicate union branch 'S'"),
+        (record(a=[["int"]]), "a: Unions cannot contain other unions"),
+        (record(a=enum("A"), b=enum("A")), 'b: The name "E" is already in use'),
         ({**record(), "fields": [{"name": "a", "type": "int"}] * 2}, "duplicate field 'a'"),
         ({**record(), "fields": ["a"]}, "a field must be an object"),
-        ({**record(), "fields": [{"name": "a", "type": "int", "order": 1}]}, '"order" must be'),
+        ({**record(), "fields": [{"name": "a", "type": "int", "order": 1}]}, "a: The order property 1"),
         ({**record(), "aliases": [1]}, "only strings"),
-        (record("int"), "primitive"),
+        (record("int"), "reserved type name"),
         (record("a b.R"), "invalid namespace"),
         (record(**{"a\x1b": "int"}), r"invalid field name 'a\\x1b'"),
-        (enum("A", "A"), "duplicate symbol"),
+        (enum("A", "A"), "Duplicate symbol"),
         (enum("1"), "invalid symbol"),
         (enum("A", default="B"), "not one of its symbols"),
         ({"type": "fixed", "name": "F", "size": -1}, '"size" must be'),
@@ -130,6 +135,12 @@ def test_a_change_inside_a_reference_names_its_field():
 )
 def test_an_incompatibility_names_the_field_and_the_rule(writer, reader, path, rule):
     assert rules(avro(reader), avro(writer)) == [(path, rule)]
+
+
+def test_an_error_is_compared_like_a_record():
+    error = avro(record(a="long") | {"type": "error"})
+    assert rules(error, avro(record(a="int"))) == []
+    assert rules(error, avro("int")) == rules(avro("int"), error) == [("(root)", "TYPE_MISMATCH")]
 
 
 def test_an_assumption_about_a_recursive_type_is_withdrawn_when_it_fails():

@@ -82,7 +82,7 @@ def test_corrupt_data_gives_json_or_an_invalid_value():
         (record(a=array(record("S", b="string"))), b"\x04\0\x02\xff", r"a\[1\].b: the string is not valid UTF-8"),
         (record(a=SIZE), b"\x04", "a: there is no enum symbol 2"),
         (["null", "int"], b"\x01", "no union branch -1"),
-        ("string", b"\x01", "negative"),
+        ("string", b"\x01", "corrupt: Requested -1 bytes"),
         ("boolean", b"\x02", "expected a boolean"),
         ("int", b"\x80\x80\x80\x80\x10", "out of range"),
         ("int", b"\0\0", "1 of 2 bytes are left over"),

@@ -121,13 +121,13 @@ HUGE = b"\xfe" + b"\xff" * 7 + b"\x7f"
 @pytest.mark.parametrize(
     ("document", "payload", "message"),
     [
-        ("bytes", HUGE, "ends too early"),
-        ({"type": "fixed", "name": "F", "size": 2**31 - 1}, b"x", "ends too early"),
+        ("bytes", HUGE, "truncated"),
+        ({"type": "fixed", "name": "F", "size": 2**31 - 1}, b"x", "truncated"),
         (array("null"), HUGE + b"\0", "too many values"),
         (array(record()), HUGE + b"\0", "too many values"),
         (array(array("null")), b"\xc8\x01" + b"\xe0\xd4\x03\0" * 100, "too many values"),
         (record(next=["null", "R"]), b"\x02" * 100_000, "nested more than 128"),
-        ("long", b"\xff" * 100_000, "more than 64 bits"),
+        ("long", b"\xff" * 100_000, "too long"),
     ],
     ids=range(7),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import Final
 
-_MODULES: Final = ("jsonschema", "httpx", "grpc_tools")
+_MODULES: Final = ("avro", "jsonschema", "httpx", "grpc_tools")
 
 
 class MissingExtra(ImportError):

@@ -1,159 +1,118 @@
-"""Reads Avro's binary encoding in time and memory that are proportional to the payload's size."""
+"""Reads a record in time and memory that are proportional to its size. The avro library reads the single values."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from struct import Struct
+from collections.abc import Callable, Iterator
+from io import BytesIO
 from typing import Any, Final
 
-from ottla.schemas.avro.logical import from_stored, logical_type
+from avro.errors import InvalidAvroBinaryEncoding
+from avro.io import STRUCT_FLOAT, BinaryDecoder
+
+from ottla.schemas.avro.logical import logical_type, read_logical
 from ottla.schemas.avro.mismatch import Mismatch
-from ottla.schemas.avro.types import Collection, Enum, Fixed, Record, Type, Union
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_DEPTH
 
-FLOATS: Final = {"float": Struct("<f"), "double": Struct("<d")}
 _VALUES_PER_BYTE: Final = 4
-_ENDS_EARLY: Final = "the data ends too early"
+_PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {
+    "null": BinaryDecoder.read_null,
+    "int": BinaryDecoder.read_int,
+    "long": BinaryDecoder.read_long,
+    "float": BinaryDecoder.read_float,
+    "double": BinaryDecoder.read_double,
+    "bytes": BinaryDecoder.read_bytes,
+    "string": BinaryDecoder.read_utf8,
+}
 
 
-def decode(root: Type, payload: bytes, *, as_json: bool) -> Any:
+def decode(root: Any, payload: bytes, *, as_json: bool) -> Any:
     """Return the value that is all of `payload`. Raises `InvalidValue`."""
-    decoder = _Decoder(bytes(payload), as_json)
+    decoder = _Decoder(payload, as_json)
     try:
-        value = decoder.read(root, 0)
-        if extra := len(payload) - decoder.position:
+        value = decoder.value(root, 0, None)
+        if extra := decoder.bytes_remaining():
             raise Mismatch(f"{extra} of {len(payload)} bytes are left over after the value")
     except Mismatch as error:
         raise error.public() from None
     return value
 
 
-class _Decoder:
-    def __init__(self, data: bytes, as_json: bool) -> None:
-        self.position = 0
-        self._data = data
+class _Decoder(BinaryDecoder):
+    def __init__(self, payload: bytes, as_json: bool) -> None:
+        super().__init__(BytesIO(payload))
         self._as_json = as_json
-        self._allowance = MAX_EXPANSION + _VALUES_PER_BYTE * len(data)  # nulls and records take no bytes
+        self._allowance = MAX_EXPANSION + _VALUES_PER_BYTE * len(payload)  # nulls and records take no bytes
 
-    def read(self, type_: Type, depth: int) -> Any:
-        if isinstance(type_, Union):
-            type_ = type_.branches[self._index(len(type_.branches), "union branch")]
-        if isinstance(type_, Record):
-            return self._record(type_, depth + 1)
-        if isinstance(type_, Collection):
-            return (self._array if type_.kind == "array" else self._map)(type_.element, depth + 1)
-        value = self._scalar(type_)
-        if type_.properties and (logical := logical_type(type_)):
-            value = from_stored(type_, logical, value, as_json=self._as_json)
-        return value.decode("latin-1") if self._as_json and isinstance(value, bytes) else value
+    def value(self, type_: Any, depth: int, step: str | int | None) -> Any:
+        """Read the value that is at `step` in the enclosing one."""
+        try:
+            if type_.type == "union":
+                type_ = self._choice(type_.schemas, "union branch")
+            if type_.type in ("record", "error"):
+                self._admit(len(type_.fields), depth)
+                return {field.name: self.value(field.type, depth + 1, field.name) for field in type_.fields}
+            if type_.type == "array":
+                return [self.value(type_.items, depth + 1, index) for index, _ in enumerate(self._entries(depth))]
+            if type_.type == "map":
+                keys = (self.read_utf8() for _ in self._entries(depth))
+                return {key: self.value(type_.values, depth + 1, key) for key in keys}
+            name = logical_type(type_)
+            value = read_logical(type_, name, self, as_json=self._as_json) if name else None
+            if value is None:
+                value = self._scalar(type_)
+            return _readable(value, type_.type) if self._as_json else value
+        except Mismatch as error:
+            raise error.inside(step) from None
+        except UnicodeDecodeError:
+            raise Mismatch("the string is not valid UTF-8").inside(step) from None
+        except InvalidAvroBinaryEncoding as error:
+            raise Mismatch(f"the data is truncated or corrupt: {error}").inside(step) from None
 
-    def _scalar(self, type_: Type) -> Any:
-        kind = type_.kind
-        if kind == "string":
-            return self._string()
-        if kind == "null":
-            return None
-        if kind in ("long", "int"):
-            number = self._long()
-            if kind == "int" and not -(2**31) <= number < 2**31:
-                raise Mismatch(f"{number} is out of range for an int")
-            return number
-        if kind in FLOATS:
-            (fraction,) = FLOATS[kind].unpack(self._take(FLOATS[kind].size))
-            return _readable(fraction, kind) if self._as_json else fraction
-        if kind == "boolean":
-            (byte,) = self._take(1)
-            if byte > 1:
+    def _scalar(self, type_: Any) -> Any:
+        if type_.type == "enum":
+            return self._choice(type_.symbols, "enum symbol")
+        if type_.type == "fixed":
+            return self.read(type_.size)
+        if type_.type == "boolean":
+            if (byte := ord(self.read(1))) > 1:
                 raise Mismatch(f"expected a boolean, got the byte {byte}")
             return byte == 1
-        if isinstance(type_, Enum):
-            return type_.symbols[self._index(len(type_.symbols), "enum symbol")]
-        return self._take(type_.size if isinstance(type_, Fixed) else self._long())
-
-    def _record(self, record: Record, depth: int) -> dict[str, Any]:
-        self._admit(len(record.fields), depth)
-        values = {}
-        for name, field in record.fields.items():
-            try:
-                values[name] = self.read(field.type, depth)
-            except Mismatch as error:
-                raise error.inside(name) from None
-        return values
-
-    def _array(self, element: Type, depth: int) -> list[Any]:
-        items: list[Any] = []
-        for _ in self._entries(depth):
-            try:
-                items.append(self.read(element, depth))
-            except Mismatch as error:
-                raise error.inside(len(items)) from None
-        return items
-
-    def _map(self, element: Type, depth: int) -> dict[str, Any]:
-        values = {}
-        for _ in self._entries(depth):
-            key = self._string()
-            try:
-                values[key] = self.read(element, depth)
-            except Mismatch as error:
-                raise error.inside(key) from None
-        return values
+        value = _PRIMITIVES[type_.type](self)
+        if type_.type == "int" and not -(2**31) <= value < 2**31:
+            raise Mismatch(f"{value} is out of range for an int")
+        return value
 
     def _entries(self, depth: int) -> Iterator[int]:
         self._admit(0, depth)
-        while count := self._long():
+        while count := self.read_long():
             if count < 0:
-                self._long()  # the block's size in bytes
+                self.skip_long()  # the block's size in bytes
             self._admit(abs(count), depth)
             yield from range(abs(count))
 
     def _admit(self, values: int, depth: int) -> None:
         self._allowance -= values
         if self._allowance < 0:
-            raise Mismatch(f"the data declares too many values for its {len(self._data)} bytes")
-        if depth > MAX_VALUE_DEPTH:
+            raise Mismatch("the data declares too many values for its size")
+        if depth >= MAX_VALUE_DEPTH:
             raise Mismatch(f"the value is nested more than {MAX_VALUE_DEPTH} levels deep")
 
-    def _index(self, count: int, what: str) -> int:
-        index = self._long()
-        if not 0 <= index < count:
-            raise Mismatch(f"there is no {what} {index}; the schema has {count}")
-        return index
-
-    def _string(self) -> str:
-        try:
-            return self._take(self._long()).decode()
-        except UnicodeDecodeError:
-            raise Mismatch("the string is not valid UTF-8") from None
-
-    def _take(self, size: int) -> bytes:
-        if size < 0:
-            raise Mismatch(f"the length {size} is negative")
-        start = self.position
-        self.position += size
-        if self.position > len(self._data):
-            raise Mismatch(_ENDS_EARLY)
-        return self._data[start : self.position]
-
-    def _long(self) -> int:
-        zigzag = shift = 0
-        for byte in self._data[self.position : self.position + 10]:
-            self.position += 1
-            zigzag |= (byte & 0x7F) << shift
-            if byte < 0x80 and zigzag < 2**64:
-                return (zigzag >> 1) ^ -(zigzag & 1)
-            shift += 7
-        raise Mismatch(_ENDS_EARLY if shift < 70 else "a number has more than 64 bits")
+    def _choice(self, options: list[Any], what: str) -> Any:
+        index = self.read_long()
+        if not 0 <= index < len(options):
+            raise Mismatch(f"there is no {what} {index}; the schema has {len(options)}")
+        return options[index]
 
 
-def _readable(number: float, kind: str) -> float | str:
+def _readable(value: Any, kind: str) -> Any:
     """Return what JSON can hold. A float gets the fewest digits that identify it: 0.1, not 0.10000000149."""
-    if not math.isfinite(number):
-        return "NaN" if math.isnan(number) else "Infinity" if number > 0 else "-Infinity"
-    if kind == "float" and abs(number) < 3.4e38:  # rounding up the largest would overflow
-        pack = FLOATS[kind].pack
+    if isinstance(value, bytes):
+        return value.decode("latin-1")
+    if isinstance(value, float) and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+    if kind == "float" and abs(value) < 3.4e38:  # rounding up the largest would overflow
         for digits in range(6, 10):
-            if pack(short := float(f"{number:.{digits}g}")) == pack(number):
+            if STRUCT_FLOAT.pack(short := float(f"{value:.{digits}g}")) == STRUCT_FLOAT.pack(value):
                 return short
-    return number
+    return value

@@ -13,9 +13,9 @@ class Mismatch(Exception):
         self.problem = problem
         self.path = path
 
-    def inside(self, step: str | int) -> Mismatch:
-        """Return this error as seen from the enclosing value."""
-        return Mismatch(self.problem, (step, *self.path))
+    def inside(self, step: str | int | None) -> Mismatch:
+        """Return this error as seen from the enclosing value, if there is one."""
+        return self if step is None else Mismatch(self.problem, (step, *self.path))
 
     def public(self) -> InvalidValue:
         return InvalidValue(f"{path_of(self.path)}: {self.problem}")

@@ -1,4 +1,8 @@
-"""Turns an Avro schema's JSON into types, and refuses what the specification does not allow."""
+"""Builds the avro library's types from a schema's JSON.
+
+The library is given one level at a time. Its own descent takes quadratic time, quotes whole schemas instead of naming
+the field, ignores an empty namespace, and changes or warns about logical types.
+"""
 
 from __future__ import annotations
 
@@ -7,218 +11,181 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
-from ottla.schemas.avro.resolution import Resolution
-from ottla.schemas.avro.types import (
-    NO_DEFAULT,
-    PRIMITIVES,
-    Collection,
-    Enum,
+from avro.constants import NAMED_TYPES, PRIMITIVE_TYPES
+from avro.errors import AvroException
+from avro.name import Names
+from avro.schema import (
+    FIELD_RESERVED_PROPS,
+    SCHEMA_RESERVED_PROPS,
     Field,
-    Fixed,
-    Named,
-    Record,
-    Type,
-    Union,
+    NamedSchema,
+    RecordSchema,
+    Schema,
+    UnionSchema,
+    get_other_props,
+    make_avsc_object,
 )
+
+from ottla.schemas.avro.resolution import Resolution
 from ottla.schemas.expansion import Expansion
-from ottla.schemas.json_text import load, shown
+from ottla.schemas.json_text import load, shortened, shown
 from ottla.schemas.limits import MAX_NAME_LENGTH
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.paths import path_of
 
+# Like Java, and unlike the library, these allow any letter. Connectors derive namespaces from topics, with hyphens.
 _NAME: Final = re.compile(r"[^\W\d]\w*")
-_NAMESPACE: Final = re.compile(r"[\w.-]*")  # connectors derive namespaces from topics, which may have hyphens
-_RESERVED: Final = frozenset(
-    {"type", "name", "namespace", "doc", "aliases", "fields", "items", "values", "size", "symbols"}
-)
-_RESERVED_IN_ENUM: Final = _RESERVED | {"default"}
-_RESERVED_IN_FIELD: Final = frozenset({"name", "type", "doc", "default", "order", "aliases"})
-_ORDERS: Final = ("ascending", "descending", "ignore")
-_PLAIN: Final = {kind: Type(kind, {}) for kind in PRIMITIVES}
+_NAMESPACE: Final = re.compile(r"[\w.-]*")
+_ELEMENTS: Final = {"array": "items", "map": "values"}
 
 
 class Parser:
     """Parses documents one after another. Each can use the named types of those before it."""
 
     def __init__(self) -> None:
-        self.names: dict[str, Named] = {}
-        self.defined: dict[str, Named] = {}  # by the latest document
-        self._replaced: list[Named] = []
-        self._used: set[Named] = set()
+        self.known = Names(validate_names=False)
+        self.defined: dict[str, NamedSchema] = {}  # by the latest document
+        self._used: set[str] = set()
         self._resolution = Resolution()
         self._expansion = Expansion(_always_inside, "the record always contains itself; use a union with null")
         self._path: list[str] = []
         self._check_names = True
 
-    def parse(self, text: str, *, check_names: bool) -> Type:
-        """Return a document's type. Raises `InvalidSchema`."""
-        self.defined, self._replaced, self._used, self._check_names = {}, [], set(), check_names
-        root = self._type(load(text, comments=True), "")
-        for old in self._replaced:
-            self._check_same(old, self.names[old.label])
-        for named in self.defined.values():
-            try:
+    def parse(self, text: str, *, check_names: bool) -> Schema:
+        """Return a document's type, in which the aliases of types are full names. Raises `InvalidSchema`."""
+        self.defined, self._used, self._check_names = {}, set(), check_names
+        earlier = self.known.names.copy()
+        try:
+            root = self._type(load(text, comments=True), "")
+            for name, new in self.defined.items():
+                old = earlier.get(name)  # two documents may both spell out a type that they share
+                if old and (self._resolution.run(old, new) or self._resolution.run(new, old)):
+                    raise InvalidSchema(f"the type {shown(name)} differs from its definition in a reference")
+            for name, named in self.defined.items():
+                self._path = [name]
                 self._expansion.check(named)
-            except InvalidSchema as error:
-                raise InvalidSchema(f"{path_of([named.label])}: {error}") from None
+        except (AvroException, InvalidSchema) as error:
+            place = f"{path_of(self._path)}: " if self._path else ""
+            raise InvalidSchema(place + shortened(str(error), 300)) from None
+        self._path = []
         return root
 
-    def _invalid(self, problem: str) -> InvalidSchema:
-        return InvalidSchema(f"{path_of(self._path)}: {problem}" if self._path else problem)
-
-    def _type(self, node: Any, namespace: str) -> Type:
-        if isinstance(node, str):
-            return _PLAIN.get(node) or self._lookup(node, namespace)
+    def _type(self, node: Any, namespace: str) -> Schema:
         if isinstance(node, list):
-            return self._union(node, namespace)
+            branches = [self._type(branch, namespace) for branch in node]
+            _check_distinct([each.fullname for each in branches if isinstance(each, NamedSchema)], "union branch")
+            parts = _numbered(branches)
+            return make_avsc_object(list(parts.names), parts)
+        if isinstance(node, str):
+            return make_avsc_object(node) if node in PRIMITIVE_TYPES else self._lookup(node, namespace)
         if not isinstance(node, dict):
-            raise self._invalid(f"a type must be a name, an object or an array, not {shown(node)}")
-        kind = self._required(node, "type", str, "a type's name")
-        if kind in PRIMITIVES:
-            return Type(kind, _properties(node, _RESERVED))
-        if kind in ("array", "map"):
-            element = self._required(node, "items" if kind == "array" else "values", object, "a type")
-            return Collection(kind, _properties(node, _RESERVED), self._type(element, namespace))
-        if kind in ("record", "error"):
-            return self._record(node, namespace)
-        if kind == "enum":
-            return self._enum(node, namespace)
-        if kind == "fixed":
-            return self._fixed(node, namespace)
-        return self._lookup(kind, namespace)
+            raise InvalidSchema(f"a type must be a name, an object or an array, not {shown(node)}")
+        kind = _required(node, "type", str, "a type's name")
+        if kind in NAMED_TYPES:
+            return self._named(node, namespace)
+        if key := _ELEMENTS.get(kind):
+            element = self._type(_required(node, key), namespace)
+            type_ = make_avsc_object({"type": kind, key: "0"}, _numbered([element]))
+        elif kind in PRIMITIVE_TYPES:
+            type_ = make_avsc_object(kind)
+        else:
+            return self._lookup(kind, namespace)
+        type_.props.update(get_other_props(node, (*SCHEMA_RESERVED_PROPS, "aliases")))
+        return type_
 
-    def _lookup(self, name: str, namespace: str) -> Type:
-        found = self.names.get(_full_name(name, namespace)) or self.names.get(name)
+    def _lookup(self, name: str, namespace: str) -> Schema:
+        found = self.known.names.get(_full_name(name, namespace)) or self.known.names.get(name)
         if found is None:
-            raise self._invalid(f"unknown type {shown(name)}; define it before its use, or add a reference")
-        self._used.add(found)
+            raise InvalidSchema(f"unknown type {shown(name)}; define it before its use, or add a reference")
+        self._used.add(found.fullname)
         return found
 
-    def _union(self, node: list[Any], namespace: str) -> Union:
-        branches = [self._type(branch, namespace) for branch in node]
-        if any(isinstance(branch, Union) for branch in branches):
-            raise self._invalid("a union cannot contain a union")
-        self._check_distinct([branch.label for branch in branches], "union branch")
-        return Union("union", {}, branches)
-
-    def _record(self, node: dict[str, Any], namespace: str) -> Record:
-        record = Record("record", _properties(node, _RESERVED), *self._naming(node, namespace))
-        record.is_error = node["type"] == "error"
-        self._define(record)
-        for each in self._required(node, "fields", list, "an array"):
-            field = self._field(each, record.namespace)
-            if record.fields.setdefault(field.name, field) is not field:
-                raise self._invalid(f"duplicate field {shown(field.name)}")
-        return record
+    def _named(self, node: dict[str, Any], enclosing: str) -> Schema:
+        full = _full_name(_required(node, "name", str, "a string"), _text(node, "namespace", enclosing))
+        namespace, _, name = full.rpartition(".")
+        self._check_name(name, "name")
+        self._check_name(namespace, "namespace", _NAMESPACE)
+        if len(full) > MAX_NAME_LENGTH:
+            raise InvalidSchema(f"the name {shown(full)} has more than {MAX_NAME_LENGTH} characters")
+        if full not in self.defined and full not in self._used:
+            self.known.names.pop(full, None)
+        shell = {"type": node["type"], "name": full, "fields": [], "size": node.get("size")}
+        if node["type"] == "fixed" and (type(size := shell["size"]) is not int or not 0 <= size < 2**31):
+            raise InvalidSchema(f'"size" must be from 0 to {2**31 - 1}, not {shown(size)}')
+        properties = {**get_other_props(node, SCHEMA_RESERVED_PROPS), "doc": _text(node, "doc")}
+        properties["aliases"] = list(dict.fromkeys(_full_name(alias, namespace) for alias in _aliases(node)))
+        if node["type"] == "enum":
+            shell["symbols"] = [self._check_name(symbol, "symbol") for symbol in _strings(node, "symbols")]
+            default = properties["default"] = _text(node, "default")
+            if default is not None and default not in shell["symbols"]:
+                raise InvalidSchema(f"the enum's default {shown(default)} is not one of its symbols")
+        make_avsc_object(shell, self.known, validate_enum_symbols=False, validate_names=False)
+        named = self.defined[full] = self.known.names[full]
+        named.props.update(properties)
+        if isinstance(named, RecordSchema):
+            named.fields.extend(self._field(each, namespace) for each in _required(node, "fields", list, "an array"))
+            _check_distinct([field.name for field in named.fields], "field")
+        return named
 
     def _field(self, node: Any, namespace: str) -> Field:
         if not isinstance(node, dict):
-            raise self._invalid(f"a field must be an object, not {shown(node)}")
-        name = self._checked(self._required(node, "name", str, "a string"), "field name")
+            raise InvalidSchema(f"a field must be an object, not {shown(node)}")
+        name = self._check_name(_required(node, "name", str, "a string"), "field name")
         self._path.append(name)
-        order = node.get("order", _ORDERS[0])
-        if not isinstance(order, str) or order.lower() not in _ORDERS:
-            raise self._invalid(f'"order" must be one of {", ".join(_ORDERS)}, not {shown(order)}')
-        field = Field(
-            name,
-            self._type(self._required(node, "type", object, "a type"), namespace),
-            _optional_text(node, "doc"),
-            node.get("default", NO_DEFAULT),
-            order.lower(),
-            self._aliases(node),
-            _properties(node, _RESERVED_IN_FIELD),
-        )
+        parts = _numbered([self._type(_required(node, "type"), namespace)])
+        order = str(node.get("order", "ascending")).lower()
+        properties = {**get_other_props(node, FIELD_RESERVED_PROPS), "aliases": _aliases(node)}
+        field = Field("0", name, "default" in node, node.get("default"), order, parts, _text(node, "doc"), properties)
         self._path.pop()
         return field
 
-    def _enum(self, node: dict[str, Any], namespace: str) -> Enum:
-        symbols = [self._checked(symbol, "symbol") for symbol in self._strings(node, "symbols")]
-        self._check_distinct(symbols, "symbol")
-        indexes = {symbol: index for index, symbol in enumerate(symbols)}
-        default = _optional_text(node, "default")
-        if default is not None and default not in indexes:
-            raise self._invalid(f"the enum's default {shown(default)} is not one of its symbols")
-        naming = self._naming(node, namespace)
-        enum = Enum("enum", _properties(node, _RESERVED_IN_ENUM), *naming, symbols, indexes, default)
-        self._define(enum)
-        return enum
-
-    def _fixed(self, node: dict[str, Any], namespace: str) -> Fixed:
-        size = self._required(node, "size", int, "an integer")
-        if isinstance(size, bool) or not 0 <= size < 2**31:
-            raise self._invalid(f'"size" must be from 0 to {2**31 - 1}, not {shown(size)}')
-        fixed = Fixed("fixed", _properties(node, _RESERVED), *self._naming(node, namespace), size)
-        self._define(fixed)
-        return fixed
-
-    def _naming(self, node: dict[str, Any], enclosing: str) -> tuple[str, str, str | None, list[str]]:
-        """Return a named type's name, namespace, documentation and aliases."""
-        given = _optional_text(node, "namespace")
-        full = _full_name(self._required(node, "name", str, "a string"), enclosing if given is None else given)
-        namespace, _, name = full.rpartition(".")
-        if full in PRIMITIVES:
-            raise self._invalid(f"{full} is a primitive type and cannot be redefined")
-        if len(full) > MAX_NAME_LENGTH:
-            raise self._invalid(f"the name {shown(full)} has more than {MAX_NAME_LENGTH} characters")
-        if self._check_names and not _NAMESPACE.fullmatch(namespace):
-            raise self._invalid(f"invalid namespace {shown(namespace)}; use names joined by dots")
-        aliases = list(dict.fromkeys(_full_name(alias, namespace) for alias in self._aliases(node)))
-        return self._checked(name, "name"), namespace, _optional_text(node, "doc"), aliases
-
-    def _define(self, named: Named) -> None:
-        label = named.label
-        if label in self.defined or self.names.get(label) in self._used:
-            raise self._invalid(f"the type {shown(label)} is defined twice; use its name the second time")
-        if label in self.names:
-            self._replaced.append(self.names[label])
-        self.names[label] = self.defined[label] = named
-
-    def _check_same(self, old: Named, new: Named) -> None:
-        """Two documents may both spell out a type that they share."""
-        if self._resolution.run(old, new) or self._resolution.run(new, old):
-            raise InvalidSchema(f"the type {shown(new.label)} differs from its definition in a reference")
-
-    def _required(self, node: dict[str, Any], key: str, kind: type, expected: str) -> Any:
-        if key not in node:
-            raise self._invalid(f'"{key}" is missing')
-        if not isinstance(node[key], kind):
-            raise self._invalid(f'"{key}" must be {expected}, not {shown(node[key])}')
-        return node[key]
-
-    def _strings(self, node: dict[str, Any], key: str) -> list[str]:
-        strings: list[Any] = self._required(node, key, list, "an array of strings")
-        if not all(isinstance(each, str) for each in strings):
-            raise self._invalid(f'"{key}" must hold only strings')
-        return strings
-
-    def _aliases(self, node: dict[str, Any]) -> list[str]:
-        return list(dict.fromkeys(self._strings(node, "aliases"))) if "aliases" in node else []
-
-    def _checked(self, name: str, what: str) -> str:
-        if self._check_names and not _NAME.fullmatch(name):
-            raise self._invalid(f"invalid {what} {shown(name)}; use letters, digits and _, and no digit first")
+    def _check_name(self, name: str, what: str, pattern: re.Pattern[str] = _NAME) -> str:
+        if self._check_names and not pattern.fullmatch(name):
+            raise InvalidSchema(f"invalid {what} {shown(name)}; use letters, digits and _, and no digit first")
         return name
 
-    def _check_distinct(self, names: Iterable[str], what: str) -> None:
-        for name, count in Counter(names).items():
-            if count > 1:
-                raise self._invalid(f"duplicate {what} {shown(name)}")
+
+def _numbered(types: Iterable[Any]) -> Names:
+    """Name finished types "0", "1" and so on, since the library's constructors take them only by name."""
+    names = Names(validate_names=False)
+    names.names = {str(index): each for index, each in enumerate(types)}
+    return names
 
 
-def _always_inside(type_: Type) -> list[Type]:
-    if isinstance(type_, Record):
-        return [field.type for field in type_.fields.values()]
-    return type_.branches if isinstance(type_, Union) and len(type_.branches) == 1 else []
+def _always_inside(type_: Schema) -> list[Schema]:
+    if isinstance(type_, RecordSchema):
+        return [field.type for field in type_.fields]
+    return type_.schemas if isinstance(type_, UnionSchema) and len(type_.schemas) == 1 else []
 
 
 def _full_name(name: str, namespace: str) -> str:
     return f"{namespace}.{name}" if namespace and "." not in name else name.removeprefix(".")
 
 
-def _optional_text(node: dict[str, Any], key: str) -> str | None:
-    value = node.get(key)
-    return value if isinstance(value, str) else None
+def _text(node: dict[str, Any], key: str, default: str | None = None) -> Any:
+    return node[key] if isinstance(node.get(key), str) else default
 
 
-def _properties(node: dict[str, Any], reserved: frozenset[str]) -> dict[str, Any]:
-    return {key: value for key, value in node.items() if key not in reserved}
+def _required(node: dict[str, Any], key: str, kind: type = object, expected: str = "") -> Any:
+    if key not in node:
+        raise InvalidSchema(f'"{key}" is missing')
+    if not isinstance(node[key], kind):
+        raise InvalidSchema(f'"{key}" must be {expected}, not {shown(node[key])}')
+    return node[key]
+
+
+def _strings(node: dict[str, Any], key: str) -> list[str]:
+    strings: list[Any] = _required(node, key, list, "an array of strings")
+    if not all(isinstance(each, str) for each in strings):
+        raise InvalidSchema(f'"{key}" must hold only strings')
+    return strings
+
+
+def _aliases(node: dict[str, Any]) -> list[str]:
+    return list(dict.fromkeys(_strings(node, "aliases"))) if "aliases" in node else []
+
+
+def _check_distinct(names: Iterable[str], what: str) -> None:
+    for name, count in Counter(names).items():
+        if count > 1:
+            raise InvalidSchema(f"duplicate {what} {shown(name)}")

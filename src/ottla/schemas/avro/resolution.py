@@ -1,89 +1,88 @@
-"""Decides whether one Avro schema can read another's data, by the specification's rules of schema resolution."""
+"""Decides whether one Avro schema can read another's data.
+
+The avro library judges names and types without parts. Its own walk loses the field's name, overflows the stack, keeps
+wrong assumptions about recursive types, and accepts a field whose aliases are ambiguous.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from avro.compatibility import ReaderWriterCompatibilityChecker, schema_name_equals
+from avro.schema import ArraySchema, EnumSchema, FixedSchema, MapSchema, NamedSchema, RecordSchema, Schema, UnionSchema
 
-from ottla.schemas.avro.types import NO_DEFAULT, Collection, Enum, Fixed, Named, Record, Type, Union
 from ottla.schemas.comparison import Comparison, Finding
 from ottla.schemas.json_text import shortened
 
-_PROMOTIONS: Final = {
-    "int": ("long", "float", "double"),
-    "long": ("float", "double"),
-    "float": ("double",),
-    "string": ("bytes",),
-    "bytes": ("string",),
-}
 
-
-class Resolution(Comparison[Type]):
+class Resolution(Comparison[Schema]):
     """The rules have the names that Avro's own libraries report."""
 
-    def differences(self, reader: Type, writer: Type) -> list[Finding]:
-        if isinstance(writer, Union):
-            return [finding for branch in writer.branches for finding in self.compare(reader, branch)]
-        if isinstance(reader, Union):
+    def differences(self, reader: Schema, writer: Schema) -> list[Finding]:
+        if isinstance(writer, UnionSchema):
+            return [finding for branch in writer.schemas for finding in self.compare(reader, branch)]
+        if isinstance(reader, UnionSchema):
             return self._any_branch(reader, writer)
-        if reader.kind != writer.kind:
-            if reader.kind in _PROMOTIONS.get(writer.kind, ()):
-                return []
-            return [Finding("TYPE_MISMATCH", f"{_described(writer)} cannot be read as {_described(reader)}")]
-        if isinstance(reader, Collection) and isinstance(writer, Collection):
-            return self.compare(reader.element, writer.element, "[]")
-        if isinstance(reader, Named) and isinstance(writer, Named):
-            return self._names(reader, writer) + self._contents(reader, writer)
-        return []
+        if isinstance(reader, ArraySchema) and isinstance(writer, ArraySchema):
+            return self.compare(reader.items, writer.items, "[]")
+        if isinstance(reader, MapSchema) and isinstance(writer, MapSchema):
+            return self.compare(reader.values, writer.values, "[]")
+        if isinstance(reader, RecordSchema) and isinstance(writer, RecordSchema):
+            renamed = [] if self._same_name(reader, writer) else [_finding("NAME_MISMATCH", reader, writer)]
+            return renamed + self._fields(reader, writer)
+        if reader.type == "error":  # a kind of record that the library's checker does not know
+            return [_finding("TYPE_MISMATCH", reader, writer)]
+        self.spend((_count(reader, "symbols") + _count(writer, "symbols") + _count(reader, "aliases")) // 20)
+        result = ReaderWriterCompatibilityChecker().get_compatibility(reader, writer)
+        return [_finding(rule.name.upper(), reader, writer) for rule in result.incompatibilities]
 
-    def _any_branch(self, reader: Union, writer: Type) -> list[Finding]:
-        self.spend(len(reader.branches) // 20)
+    def _any_branch(self, reader: UnionSchema, writer: Schema) -> list[Finding]:
+        self.spend(len(reader.schemas) // 10)
         closest: list[Finding] = []
-        for branch in reader.branches:
-            if isinstance(writer, Named) and not (isinstance(branch, Named) and self._answers_to(branch, writer)):
+        for branch in reader.schemas:
+            if isinstance(writer, NamedSchema) and not self._same_name(branch, writer):
                 continue
             findings = self.compare(branch, writer)
             if not findings:
                 return []
-            if branch.kind == writer.kind:
+            if branch.type == writer.type:
                 closest = findings
         return closest or [Finding("MISSING_UNION_BRANCH", f"the reader's union has no {_described(writer)}")]
 
-    def _names(self, reader: Named, writer: Named) -> list[Finding]:
-        if self._answers_to(reader, writer):
-            return []
-        return [Finding("NAME_MISMATCH", f"the reader's {_described(reader)} has no alias {shortened(writer.label)}")]
+    def _same_name(self, reader: Schema, writer: NamedSchema) -> bool:
+        self.spend(_count(reader, "aliases") // 20)
+        return isinstance(reader, NamedSchema) and schema_name_equals(reader, writer)
 
-    def _answers_to(self, reader: Named, writer: Named) -> bool:
-        self.spend(len(reader.aliases) // 20)
-        return reader.name == writer.name or writer.label in reader.aliases
-
-    def _contents(self, reader: Named, writer: Named) -> list[Finding]:
-        if isinstance(reader, Record) and isinstance(writer, Record):
-            return self._fields(reader, writer)
-        if isinstance(reader, Fixed) and isinstance(writer, Fixed) and reader.size != writer.size:
-            return [Finding("FIXED_SIZE_MISMATCH", f"{writer.size} bytes cannot be read as {reader.size}")]
-        if isinstance(reader, Enum) and isinstance(writer, Enum) and reader.default is None:
-            self.spend(len(writer.symbols) // 20)
-            if missing := ", ".join(symbol for symbol in writer.symbols if symbol not in reader.indexes):
-                message = f"the reader's enum lacks {shortened(missing)} and has no default"
-                return [Finding("MISSING_ENUM_SYMBOLS", message)]
-        return []
-
-    def _fields(self, reader: Record, writer: Record) -> list[Finding]:
+    def _fields(self, reader: RecordSchema, writer: RecordSchema) -> list[Finding]:
+        self.spend(len(writer.fields) // 20)
         findings: list[Finding] = []
-        for name, field in reader.fields.items():
-            self.spend(1 + len(field.aliases))
-            written = {each for each in (name, *field.aliases) if each in writer.fields}
+        fields = writer.fields_dict
+        for field in reader.fields:
+            names = field.name, *field.props["aliases"]
+            self.spend(len(names))
+            written = {each for each in names if each in fields}
             if len(written) > 1:
                 message = f"the field and its aliases match {shortened(', '.join(sorted(written)))}"
-                findings.append(Finding("AMBIGUOUS_ALIAS", message, (name,)))
+                findings.append(Finding("AMBIGUOUS_ALIAS", message, (field.name,)))
             elif written:
-                findings += self.compare(field.type, writer.fields[written.pop()].type, name)
-            elif field.default is NO_DEFAULT:
+                findings += self.compare(field.type, fields[written.pop()].type, field.name)
+            elif not field.has_default:
                 message = "the writer lacks this field, and the reader has no default for it"
-                findings.append(Finding("READER_FIELD_MISSING_DEFAULT_VALUE", message, (name,)))
+                findings.append(Finding("READER_FIELD_MISSING_DEFAULT_VALUE", message, (field.name,)))
         return findings
 
 
-def _described(type_: Type) -> str:
-    return f"{type_.kind} {shortened(type_.label)}" if isinstance(type_, Named) else type_.kind
+def _count(type_: Schema, key: str) -> int:
+    values = type_.get_prop(key)
+    return len(values) if isinstance(values, list) else 0
+
+
+def _finding(rule: str, reader: Schema, writer: Schema) -> Finding:
+    if rule == "MISSING_ENUM_SYMBOLS" and isinstance(reader, EnumSchema) and isinstance(writer, EnumSchema):
+        missing = ", ".join(sorted(set(writer.symbols).difference(reader.symbols)))
+        return Finding(rule, f"the reader's enum lacks {shortened(missing)} and has no default")
+    advice = " without an alias" if rule == "NAME_MISMATCH" else ""
+    return Finding(rule, f"{_described(writer)} cannot be read as {_described(reader)}{advice}")
+
+
+def _described(type_: Schema) -> str:
+    size = f" of {type_.size} bytes" if isinstance(type_, FixedSchema) else ""
+    return f"{type_.type} {shortened(type_.fullname)}{size}" if isinstance(type_, NamedSchema) else type_.type

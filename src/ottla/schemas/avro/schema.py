@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Self
 
+from avro.schema import NamedSchema, RecordSchema, Schema
+
 from ottla.schemas.avro.decoder import decode
 from ottla.schemas.avro.encoder import Encoder, Form, encode
 from ottla.schemas.avro.mismatch import Mismatch
 from ottla.schemas.avro.parser import Parser
 from ottla.schemas.avro.printer import print_type
 from ottla.schemas.avro.resolution import Resolution
-from ottla.schemas.avro.types import NO_DEFAULT, Named, Record, Type
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, Source
 from ottla.schemas.paths import path_of
@@ -19,7 +20,7 @@ from ottla.schemas.references import dependencies
 
 
 class AvroSchema(ParsedSchema):
-    def __init__(self, root: Type, referenced: frozenset[str]) -> None:
+    def __init__(self, root: Schema, referenced: frozenset[str]) -> None:
         self.root = root
         self._referenced = referenced
 
@@ -51,14 +52,14 @@ def parse(source: Source, *, registered: bool = False) -> AvroSchema:
     root = parser.parse(source.text, check_names=not registered)
     if not registered:
         _check_defaults(parser.defined.values())
-    return AvroSchema(root, frozenset(parser.names.keys() - parser.defined.keys()))
+    return AvroSchema(root, frozenset(parser.known.names.keys() - parser.defined.keys()))
 
 
-def _check_defaults(types: Iterable[Named]) -> None:
+def _check_defaults(types: Iterable[NamedSchema]) -> None:
     encoder = Encoder()
     for record in types:
-        for field in record.fields.values() if isinstance(record, Record) else ():
-            if field.default is NO_DEFAULT:
+        for field in record.fields if isinstance(record, RecordSchema) else ():
+            if not field.has_default:
                 continue
             try:
                 encoder.write(field.type, field.default, Form.DEFAULT, 0)
