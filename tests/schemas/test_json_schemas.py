@@ -131,7 +131,7 @@ def test_a_dynamic_ref_prefers_the_main_schema():
         ({"lines": [{"n": 1}, {"n": "2"}]}, r"lines\[1\].n: '2' is not of type 'integer'"),
         ({"lines": [{}]}, r"lines\[0\]: 'n' is a required property"),
         ({"typo\x1b": 1}, r"typo\\x1b: the schema does not allow this field"),
-        ({"code": "aa"}, "cannot be validated: the pattern .* linear time"),
+        ({"code": "aa"}, "cannot be validated: RE2 cannot match the pattern"),
         ({"lines": float("nan")}, "cannot be written as JSON"),
         ({"lines": b"x"}, "b'x' has no exact JSON form"),
         ({"lines": Decimal("0.12345678901234567890")}, "no exact JSON form"),
@@ -153,3 +153,32 @@ def test_values_are_written_as_compact_utf8():
 def test_data_that_is_not_json_is_refused(payload):
     with pytest.raises(InvalidValue, match="not valid JSON"):
         json_schema(True).decode(payload)
+
+
+@pytest.mark.parametrize(
+    ("document", "message"),
+    [
+        ({"properties": {"a": {"required": True}}}, '^a: "required" must be'),
+        ({"properties": {"a": {"properties": {"b": {}, "c": "string"}}}}, "^a: .* but 'c' is 'string'"),
+        ({"type": ["string", None]}, "but it holds null"),
+    ],
+)
+def test_a_malformed_keyword_is_reported_with_the_member_at_fault(document, message):
+    with pytest.raises(InvalidSchema, match=message):
+        json_schema(document)
+
+
+@pytest.mark.parametrize("keyword", ["properties", "patternProperties"])
+def test_a_forbidden_property_is_named(keyword):
+    with pytest.raises(InvalidValue, match=r"^a: the schema does not allow"):
+        json_schema({keyword: {"a": False}}).encode({"a": 1})
+
+
+def test_many_strings_may_match_a_pattern_that_limits_their_length():
+    schema, value = json_schema({"items": {"pattern": "^.{1,255}$"}}), ["a" * 100] * 3000
+    assert schema.decode(schema.encode(value)) == value
+
+
+def test_an_unsupported_pattern_is_reported_with_the_reason():
+    with pytest.raises(InvalidValue, match="invalid repetition size"):
+        json_schema({"pattern": "^.{1,2000}$"}).encode("a")

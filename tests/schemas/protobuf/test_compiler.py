@@ -187,3 +187,10 @@ assert os.wait()[1] == 0 and compile_in() == first
 def test_a_fork_gets_its_own_protoc_and_both_exit_silently():
     result = subprocess.run([sys.executable, "-Werror", "-c", FORKING], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
+
+
+def test_confluents_options_need_no_import():
+    body = 'message M { int32 a = 1 [(confluent.field_meta) = { doc: "d" }]; } // end'
+    assert schema(PROTO3 + body).printed() == schema(PROTO3 + 'import "confluent/meta.proto";' + body).printed()
+    with pytest.raises(InvalidSchema, match=r"confluent\.other_meta.* unknown"):
+        schema(PROTO3 + body.replace("field_meta", "other_meta"))

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator
 from io import BytesIO
 from typing import Any, Final
 
 from avro.errors import InvalidAvroBinaryEncoding
-from avro.io import STRUCT_FLOAT, BinaryDecoder
+from avro.io import BinaryDecoder
 
 from ottla.schemas.avro.logical import logical_type, read_logical
 from ottla.schemas.avro.mismatch import Mismatch
+from ottla.schemas.floats import json_float, shortest_float
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_DEPTH
 
 _VALUES_PER_BYTE: Final = 4
@@ -106,13 +106,6 @@ class _Decoder(BinaryDecoder):
 
 
 def _readable(value: Any, kind: str) -> Any:
-    """Return what JSON can hold. A float gets the fewest digits that identify it: 0.1, not 0.10000000149."""
-    if isinstance(value, bytes):
-        return value.decode("latin-1")
-    if isinstance(value, float) and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    if kind == "float" and abs(value) < 3.4e38:  # rounding up the largest would overflow
-        for digits in range(6, 10):
-            if STRUCT_FLOAT.pack(short := float(f"{value:.{digits}g}")) == STRUCT_FLOAT.pack(value):
-                return short
-    return value
+    if isinstance(value, float):
+        return json_float(shortest_float(value) if kind == "float" else value)
+    return value.decode("latin-1") if isinstance(value, bytes) else value

@@ -13,6 +13,7 @@ from avro.schema import Field, RecordSchema, Schema, UnionSchema, make_avsc_obje
 
 from ottla.schemas.avro.logical import logical_type, to_stored, write_moment
 from ottla.schemas.avro.mismatch import Mismatch
+from ottla.schemas.floats import NOT_FINITE
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from ottla.schemas.model import InvalidValue
@@ -20,7 +21,6 @@ from ottla.schemas.model import InvalidValue
 _STRING: Final = make_avsc_object("string")
 _WRITER: Final = DatumWriter()
 _CONTAINERS: Final[dict[str, Any]] = {"record": Mapping, "error": Mapping, "map": Mapping, "array": (list, tuple)}
-_NOT_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 _DEFAULT_CREDIT: Final = 8  # a large value may omit many fields with small defaults
 # The branches of a union that hold a value without converting it. They are tried first.
 _EXACT: Final[dict[type, tuple[str, ...]]] = {
@@ -182,7 +182,7 @@ def _native(kind: str, value: Any, form: Form) -> Any:
         return value.encode("latin-1")
     if kind in ("int", "long") and isinstance(value, float) and form is Form.JSON:
         return int(value) if value % 1 == 0 and abs(value) < 2**53 else value  # data frames export 3 as 3.0
-    if kind in ("float", "double") and (type(value) in (int, Decimal) or value in _NOT_FINITE):
+    if kind in ("float", "double") and (type(value) in (int, Decimal) or value in NOT_FINITE.values()):
         return float(value)
     return bytes(value) if isinstance(value, bytearray) else value
 

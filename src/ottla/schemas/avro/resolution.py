@@ -31,7 +31,8 @@ class Resolution(Comparison[Schema]):
         if reader.type == "error":  # a kind of record that the library's checker does not know
             return [_finding("TYPE_MISMATCH", reader, writer)]
         self.spend((_count(reader, "symbols") + _count(writer, "symbols") + _count(reader, "aliases")) // 20)
-        result = ReaderWriterCompatibilityChecker().get_compatibility(reader, writer)
+        checker = ReaderWriterCompatibilityChecker()  # type: ignore[no-untyped-call]
+        result = checker.get_compatibility(reader, writer)
         return [_finding(rule.name.upper(), reader, writer) for rule in result.incompatibilities]
 
     def _any_branch(self, reader: UnionSchema, writer: Schema) -> list[Finding]:

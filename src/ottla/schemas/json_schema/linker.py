@@ -11,7 +11,7 @@ from ottla.schemas.json_schema.nodes import Node, Schema, canonical, in_place
 from ottla.schemas.json_schema.patterns import is_balanced
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import InvalidSchema, Source
-from ottla.schemas.paths import path_of
+from ottla.schemas.paths import ROOT, path_of
 
 _TYPES: Final = ("null", "boolean", "integer", "number", "string", "array", "object")
 
@@ -100,13 +100,13 @@ class _Linker:
             try:
                 self._fill(node, place, path)
             except InvalidSchema as error:
-                raise InvalidSchema(f"{path_of([path])}: {error}") from None
+                raise InvalidSchema(f"{path or ROOT}: {error}") from None
         expansion = Expansion(in_place, "a cycle of $ref leads back to the same value, not to a property or an item")
         for node, _, path in self._queue:
             try:
                 expansion.check(node)
             except InvalidSchema as error:
-                raise InvalidSchema(f"{path_of([path])}: {error}") from None
+                raise InvalidSchema(f"{path or ROOT}: {error}") from None
         return root
 
     def _schema(self, place: Place, path: str) -> Schema:
@@ -123,7 +123,8 @@ class _Linker:
 
     def _fill(self, node: Node, place: Place, path: str) -> None:
         def child(content: Any, name: str | None = None) -> Schema:
-            return self._schema(Place(content, place.document, place.base), path_of([path, name]) if name else path)
+            below = path_of([path, name] if path else [name]) if name else path
+            return self._schema(Place(content, place.document, place.base), below)
 
         keywords = _modernized(self._keywords(place))
         refs = [(keyword, keywords.pop(keyword)) for keyword in _REFS if keyword in keywords]
@@ -154,8 +155,21 @@ class _Linker:
             if is_valid(value):
                 keywords[keyword] = value
             elif not self._registered:
-                raise InvalidSchema(f'"{keyword}" must be {expected}, not {shown(value)}')
+                raise InvalidSchema(f'"{keyword}" must be {expected}, {_fault(value, is_valid)}')
         return keywords
+
+
+def _fault(value: Any, is_valid: Callable[[Any], bool]) -> str:
+    """Name the member at fault if a keyword rightly has an object or an array."""
+    if isinstance(value, dict) and is_valid({}):
+        for name, member in value.items():
+            if not is_valid({name: member}):
+                return f"but {shown(name)} is {shown(member)}"
+    if isinstance(value, list) and (is_valid([]) or is_valid(["null"])):
+        for member in value:
+            if not is_valid([member]):
+                return f"but it holds {shown(member)}"
+    return f"not {shown(value)}"
 
 
 def _modernized(keywords: dict[str, Any]) -> dict[str, Any]:

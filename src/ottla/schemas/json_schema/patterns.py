@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.schemas.json_text import shown
+from ottla.schemas.json_text import shortened, shown
 
 _MAX_LENGTH: Final = 16_384
 _MAX_MEMORY_BYTES: Final = 1 << 20
@@ -35,7 +35,7 @@ def matches(pattern: str, text: str, spend: Callable[[int], None]) -> bool:
     """Return whether `pattern` occurs in `text`, after charging its worst case to `spend`."""
     data = text.encode(errors="replace")
     for program, wanted in _compiled(pattern):
-        spend(1 + program.programsize * (len(data) + 10) // 500)
+        spend(1 + program.programsize * (len(data) + 10) // 2000)
         if (program.search(data) is not None) != wanted:
             return False
     return True
@@ -54,8 +54,9 @@ def _compiled(pattern: str) -> list[tuple[Any, bool]]:
     translated = _ESCAPE.sub(lambda it: rf"\x{{{it[1] or it[2]}}}" if it.lastindex else it[0], pattern)
     try:
         return [(re2.compile(part.encode(), options), wanted) for part, wanted in _conditions(translated)]
-    except (re2.error, UnicodeEncodeError):
-        raise UnsupportedPattern(f"the pattern {shown(pattern)} cannot be matched in linear time by RE2") from None
+    except (re2.error, UnicodeEncodeError) as error:
+        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else str(error)
+        raise UnsupportedPattern(f"RE2 cannot match the pattern {shown(pattern)}: {shortened(reason)}") from None
 
 
 def _conditions(pattern: str) -> list[tuple[str, bool]]:

@@ -1,6 +1,7 @@
 """Validates a value with the jsonschema library, in a bounded number of steps.
 
-The keywords defined here replace those that the library checks by backtracking, in quadratic time or inexactly.
+The keywords defined here replace those that the library checks by backtracking, in quadratic time, inexactly or
+without naming the field.
 """
 
 from __future__ import annotations
@@ -90,16 +91,22 @@ def _pattern(validator: Any, pattern: str, instance: Any, schema: Node) -> _Erro
         yield ValidationError(f"{shown(instance)} does not match {shown(pattern)}")
 
 
+def _properties(validator: Any, properties: dict[str, Schema], instance: Any, schema: Node) -> _Errors:
+    for name, subschema in properties.items() if isinstance(instance, dict) else ():
+        if name in instance:
+            yield from _descend(validator, subschema, instance, [name])
+
+
 def _pattern_properties(validator: Any, patterns: dict[str, Schema], instance: Any, schema: Node) -> _Errors:
     for name in instance if isinstance(instance, dict) else ():
         for pattern, subschema in patterns.items():
             if matches(pattern, name, _spend):
-                yield from validator.descend(instance[name], subschema, path=name)
+                yield from _descend(validator, subschema, instance, [name])
 
 
 def _additional_properties(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
     if isinstance(instance, dict):
-        yield from _others(validator, subschema, instance, [name for name in instance if not _declares(schema, name)])
+        yield from _descend(validator, subschema, instance, [name for name in instance if not _declares(schema, name)])
 
 
 def _unevaluated_properties(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
@@ -110,7 +117,7 @@ def _unevaluated_properties(validator: Any, subschema: Schema, instance: Any, sc
         if "additionalProperties" in node or ("unevaluatedProperties" in node and node is not schema):
             return
         names = [name for name in names if not _declares(node, name)]
-    yield from _others(validator, subschema, instance, names)
+    yield from _descend(validator, subschema, instance, names)
 
 
 def _unevaluated_items(validator: Any, subschema: Schema, instance: Any, schema: Node) -> _Errors:
@@ -122,10 +129,10 @@ def _unevaluated_items(validator: Any, subschema: Schema, instance: Any, schema:
             return
         prefix, contained = len(node.get("prefixItems", ())), node.get("contains", False)
         indexes = [at for at in indexes if at >= prefix and not _accepts(validator, contained, instance[at])]
-    yield from _others(validator, subschema, instance, indexes)
+    yield from _descend(validator, subschema, instance, indexes)
 
 
-def _others(validator: Any, subschema: Schema, instance: Any, steps: Iterable[str | int]) -> _Errors:
+def _descend(validator: Any, subschema: Schema, instance: Any, steps: Iterable[str | int]) -> _Errors:
     for step in steps:
         if subschema is False:
             yield ValidationError("the schema does not allow this field", path=[step])
@@ -167,6 +174,7 @@ _KEYWORDS: Final[dict[str, _Keyword]] = {
     "multipleOf": _multiple_of,
     "pattern": _pattern,
     "patternProperties": _pattern_properties,
+    "properties": _properties,
     "unevaluatedItems": _unevaluated_items,
     "unevaluatedProperties": _unevaluated_properties,
     "uniqueItems": _unique_items,

@@ -19,6 +19,8 @@ from ottla.schemas.protobuf.protoc import PROTOC
 from ottla.schemas.references import dependencies
 
 _IMPORT_NAME: Final = re.compile(r"[\w@+~.\- /]{1,500}")
+_META: Final = "confluent/meta.proto"
+_UNKNOWN_META: Final = re.compile(r'Option "\(\.?confluent\.\w+_meta\)" unknown')
 
 
 def compile_source(source: Source) -> Files:
@@ -80,7 +82,13 @@ def _with_map_entries(files: Files, paths: Iterable[list[str]]) -> FileDescripto
 
 
 def _compile_text(scanned: Outline, references: Mapping[str, Outline]) -> Files:
-    return Files(PROTOC.compile(scanned.text, _imported_texts(scanned.imports, references)))
+    try:
+        return Files(PROTOC.compile(scanned.text, _imported_texts(scanned.imports, references)))
+    except InvalidSchema as error:
+        if _META in scanned.imports or not _UNKNOWN_META.search(str(error)):
+            raise
+    # Confluent's registry accepts its own options without their import. At the end, it moves no line of an error.
+    return _compile_text(outline(f'{scanned.text}\nimport "{_META}";'), references)
 
 
 def _imported_texts(imports: Iterable[str], references: Mapping[str, Outline]) -> dict[str, str]:

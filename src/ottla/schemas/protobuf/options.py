@@ -9,9 +9,10 @@ from google.protobuf import message_factory, text_encoding, text_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 
+from ottla.schemas.floats import shortest_float
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.protobuf.files import Files
-from ottla.schemas.protobuf.scalars import is_repeated, shortest_float
+from ottla.schemas.protobuf.scalars import is_repeated
 
 _ESCAPES: Final = {code: f"\\{code:03o}" for code in (*range(32), 127)} | str.maketrans(
     {"\n": "\\n", "\r": "\\r", "\t": "\\t", '"': '\\"', "\\": "\\\\"}

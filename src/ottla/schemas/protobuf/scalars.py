@@ -5,11 +5,12 @@ from __future__ import annotations
 import base64
 import contextlib
 import math
-import struct
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
+
+from ottla.schemas.floats import FLOAT, json_float, shortest_float
 
 _INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT32: (-(1 << 31), (1 << 31) - 1),
@@ -18,23 +19,11 @@ _INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT64: (-(1 << 63), (1 << 63) - 1),
     FieldDescriptor.CPPTYPE_UINT64: (0, (1 << 64) - 1),
 }
-_NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
-_FLOAT: Final = struct.Struct("<f")
 
 
 def is_repeated(field: Any) -> bool:
     """Return whether a `FieldDescriptor` is a list or a map. protobuf 7 replaced `label`."""
     return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
-
-
-def shortest_float(value: float) -> float:
-    """Return the shortest number that rounds to a 32-bit float: 0.1 instead of 0.10000000149011612."""
-    for digits in range(6, 10):
-        rounded = float(f"{value:.{digits}g}")
-        with contextlib.suppress(OverflowError):
-            if _FLOAT.pack(rounded) == _FLOAT.pack(value):
-                return rounded
-    return value
 
 
 def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
@@ -52,8 +41,8 @@ def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
         return value
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
-    if isinstance(value, float) and not math.isfinite(value):
-        return _NOT_FINITE[repr(value)]
+    if isinstance(value, float):
+        return json_float(value)
     if field.cpp_type in (FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64):
         return str(value)
     return value
@@ -102,7 +91,7 @@ def _float(value: Any, is_single: bool, from_json: bool) -> float:
         with contextlib.suppress(ValueError, OverflowError):
             number = float(value)
             if is_single:
-                _FLOAT.pack(number)  # the library would turn an overflow into infinity
+                FLOAT.pack(number)  # the library would turn an overflow into infinity
             if not math.isinf(number) or "inf" in str(value).lower():
                 return number
     raise ValueError(f"a number that fits a {'float' if is_single else 'double'}")

@@ -1,0 +1,26 @@
+"""How Avro and Protobuf show floating-point numbers."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import struct
+from typing import Final
+
+FLOAT: Final = struct.Struct("<f")
+NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+
+
+def shortest_float(value: float) -> float:
+    """Return the shortest number that rounds to a 32-bit float: 0.1 instead of 0.10000000149011612."""
+    for digits in range(6, 10):
+        rounded = float(f"{value:.{digits}g}")
+        with contextlib.suppress(OverflowError):
+            if FLOAT.pack(rounded) == FLOAT.pack(value):
+                return rounded
+    return value
+
+
+def json_float(value: float) -> float | str:
+    """Return a number, or the name of one that JSON cannot hold."""
+    return value if math.isfinite(value) else NOT_FINITE[repr(value)]
