@@ -70,7 +70,7 @@ def test_normalizing_orders_properties_and_aliases_but_not_fields():
         (record("int"), "reserved type name"),
         (record("a b.R"), "invalid namespace"),
         (record(**{"a\x1b": "int"}), r"invalid field name 'a\\x1b'"),
-        (enum("A", "A"), "Duplicate symbol"),
+        (enum("A", "A"), "duplicate symbol 'A'"),
         (enum("1"), "invalid symbol"),
         (enum("A", default="B"), "not one of its symbols"),
         ({"type": "fixed", "name": "F", "size": -1}, '"size" must be'),

@@ -1,3 +1,4 @@
+import subprocess
 import sys
 
 import pytest
@@ -10,3 +11,9 @@ def test_a_missing_library_gives_one_line_with_the_install_command(monkeypatch):
     monkeypatch.setitem(sys.modules, "jsonschema", None)
     with pytest.raises(MissingExtra, match=r'\A.*pip install "\.\[schemas\]"\Z'):
         require_extra()
+
+
+def test_the_modules_that_commands_import_need_no_extra():
+    blocked = "import sys; sys.modules.update(dict.fromkeys(['avro', 'jsonschema', 'google', 'grpc_tools']))"
+    modules = ", ".join(f"ottla.schemas.{name}" for name in ("compatibility", "parsing", "shapes", "wire"))
+    subprocess.run([sys.executable, "-c", f"{blocked}; import {modules}"], check=True)

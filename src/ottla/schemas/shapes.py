@@ -8,8 +8,6 @@ from dataclasses import dataclass, field
 from enum import Flag, auto
 from typing import Any, Final
 
-from ottla.schemas.avro import types as avro
-from ottla.schemas.avro.logical import logical_type
 from ottla.schemas.json_text import load
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType, Source
 
@@ -55,7 +53,7 @@ _AVRO_KINDS: Final = {
     **dict.fromkeys(("float", "double"), Kind.NUMBER),
     **dict.fromkeys(("string", "bytes", "fixed"), Kind.TEXT),
     **dict.fromkeys(("enum", "date", "uuid"), Kind.SYMBOL),
-    **dict.fromkeys(("record", "array", "map"), Kind.STRUCTURE),
+    **dict.fromkeys(("record", "error", "array", "map"), Kind.STRUCTURE),
     "decimal": Kind.DECIMAL,
 }
 _JSON_KINDS: Final = {
@@ -86,23 +84,25 @@ def shape_of(source: Source, parsed: ParsedSchema, message: str | None = None) -
     return _avro_shape(schema.root) if source.type is SchemaType.AVRO else _protobuf_shape(schema.serialized(), message)
 
 
-def _avro_shape(root: avro.Type) -> Shape:
-    records = [branch for branch in _branches(root) if isinstance(branch, avro.Record)]
+def _avro_shape(root: Any) -> Shape:
+    records = [branch for branch in _branches(root) if branch.type in ("record", "error")]
     fields = {
-        name: Shape(_avro_kinds(each.type), each.default is not avro.NO_DEFAULT)
-        for name, each in (records[0].fields.items() if len(records) == 1 else ())
+        each.name: Shape(_avro_kinds(each.type), each.has_default)
+        for each in (records[0].fields if len(records) == 1 else ())
     }
-    name = root.label if isinstance(root, avro.Named) else None
+    name = root.fullname if "name" in root.props else None
     return Shape(_avro_kinds(root), name=name, fields=fields, is_open=len(records) != 1)
 
 
-def _branches(type_: avro.Type) -> list[avro.Type]:
-    return type_.branches if isinstance(type_, avro.Union) else [type_]
+def _branches(type_: Any) -> list[Any]:
+    return type_.schemas if type_.type == "union" else [type_]
 
 
-def _avro_kinds(type_: avro.Type) -> Kind:
+def _avro_kinds(type_: Any) -> Kind:
+    from ottla.schemas.avro.logical import logical_type  # CSV input uses this module without the extra
+
     time = Kind.SYMBOL | Kind.INTEGER
-    return _union(_AVRO_KINDS.get(logical_type(branch) or branch.kind, time) for branch in _branches(type_))
+    return _union(_AVRO_KINDS.get(logical_type(branch) or branch.type, time) for branch in _branches(type_))
 
 
 def _union(kinds: Iterable[Kind]) -> Kind:

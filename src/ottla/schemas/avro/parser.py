@@ -116,6 +116,7 @@ class Parser:
         properties["aliases"] = list(dict.fromkeys(_full_name(alias, namespace) for alias in _aliases(node)))
         if node["type"] == "enum":
             shell["symbols"] = [self._check_name(symbol, "symbol") for symbol in _strings(node, "symbols")]
+            _check_distinct(shell["symbols"], "symbol")
             default = properties["default"] = _text(node, "default")
             if default is not None and default not in shell["symbols"]:
                 raise InvalidSchema(f"the enum's default {shown(default)} is not one of its symbols")
