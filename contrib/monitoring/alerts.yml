@@ -80,6 +80,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Hanging transactions block {{ $value }} partitions; run ottla transactions find-hanging."
+      - alert: OttlaMirrorBehind
+        expr: max by (topic) (ottla_mirror_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror {{ $labels.topic }} is {{ $value | humanizeDuration }} behind; check its copier and source."
+      - alert: OttlaMirrorStopped
+        expr: sum by (topic) (ottla_mirror_stopped_partitions) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.topic }} are no longer copied; run ottla mirror status."
       - alert: OttlaAuthenticationFailures
         expr: rate(ottla_authentication_failures_total[5m]) > 0.1
         for: 10m

@@ -11,6 +11,7 @@ import pytest
 
 from ottla.client import ClientProperties, TopicPartition
 from ottla.client.sync import Admin, Consumer, Producer
+from ottla.config.mirror_mark import MirrorMark
 from ottla.errors import KafkaStorageError
 from ottla.security.development import create_setup
 from tests.interop.brokers import OTTLA, ROOT
@@ -28,6 +29,7 @@ def generate_traffic(address, properties, data):
     with Admin(address, cluster=cluster) as admin:
         admin.create_topic("orders")
         admin.create_topic("broken")
+        admin.create_topic("copy", configs={"ottla.mirror": MirrorMark("source", "topic").format()})
     with Producer(address, cluster=cluster) as producer:
         for _ in range(2):
             producer.send("orders", b"value", timestamp_ms=int(time.time() - 3600) * 1000)

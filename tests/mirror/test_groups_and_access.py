@@ -2,13 +2,13 @@
 
 import pytest
 
-from ottla.acls import Acl, AclFilter, Operation, Resource
+from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Resource
 from ottla.client import sync
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import ORDERS, Pair, commit, committed
-from tests.support.acls import AS_SUPER_USER
+from tests.support.acls import AS_SUPER_USER, AUTHORIZER
 from tests.support.polling import wait_until
 
 ANN = Acl("User:ann", Operation.READ, Resource.TOPIC, "orders")
@@ -108,3 +108,35 @@ def test_a_target_without_an_authorizer_is_not_promoted_unnoticed(ottla):
             assert result.code == 1
             assert "the target has no authorizer" in result.err
         pair.promote("--skip", "acls")
+
+
+def allow(resource, name, *operations):
+    return [Acl(ANONYMOUS, Operation[one], resource, name) for one in operations]
+
+
+def test_the_permissions_in_the_guide_are_sufficient(guarded):
+    pair, source, target = guarded
+    pair.source.produce("orders", "a")
+    commit(pair.source, "billing", 1)
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
+    source.acls.create(
+        allow(Resource.TOPIC, "*", "READ", "DESCRIBE_CONFIGS")
+        + allow(Resource.GROUP, "*", "DESCRIBE")
+        + allow(Resource.CLUSTER, CLUSTER_NAME, "DESCRIBE", "DESCRIBE_CONFIGS")
+    )
+    target.acls.create(
+        allow(Resource.TOPIC, "*", "CREATE", "READ", "DESCRIBE_CONFIGS", "ALTER_CONFIGS")
+        + allow(Resource.GROUP, "*", "READ")
+        + allow(Resource.TRANSACTIONAL_ID, "*", "DESCRIBE")
+        + allow(Resource.CLUSTER, CLUSTER_NAME, "CLUSTER_ACTION", "ALTER", "ALTER_CONFIGS")
+    )
+    for broker in (pair.source, pair.target):
+        broker.stop()
+    with (
+        EmbeddedBroker(AUTHORIZER | {"log.dirs": pair.source.directory}) as source,
+        EmbeddedBroker(AUTHORIZER | {"log.dirs": pair.target.directory}) as target,
+    ):
+        restricted = Pair(source, target, pair.ottla)
+        restricted.copy()
+        restricted.promote()
+        assert committed(target, "billing").offset == 1

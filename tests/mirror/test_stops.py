@@ -1,14 +1,19 @@
 """What stops a copier, and what an operator can get wrong. The copy is kept in each case."""
 
+import struct
+import zlib
+
 import pytest
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.mirror import copier, lane
 from ottla.mirror.model import MirrorError, wall_ms
+from ottla.records.builder import empty_batch
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import DEAD
 from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, trim, values
+from tests.support.batches import batch
 
 ABC = [b"a", b"b", b"c"]
 DAY = 86_400
@@ -246,3 +251,37 @@ def test_a_backup_gives_up_when_nothing_can_be_copied(orders, monkeypatch):
     result = orders.run()
     assert result.code == 1
     assert "orders-0 are incomplete" in result.err
+
+
+def replace_segment(broker, data):
+    broker.stop(crash=True)
+    for path in (broker.directory / "orders-0").glob("0*"):
+        path.unlink()
+    (broker.directory / "orders-0" / f"{0:020}.log").write_bytes(data)
+    broker.restart()
+
+
+def test_an_old_message_format_stops_the_copy(pair):
+    pair.source.create_topic("orders", 1)
+    body = struct.pack(">bbqii", 1, 0, wall_ms(), -1, 3) + b"old"
+    replace_segment(pair.source, batch(b"a") + struct.pack(">qiI", 1, len(body) + 4, zlib.crc32(body)) + body)
+    result = pair.run()
+    assert (result.code, values(pair.target)) == (1, [b"a"])
+    assert "offset 1 is in a message format from before Kafka 0.11" in result.err
+
+
+def test_records_that_the_target_has_lost_are_not_skipped(orders):
+    orders.copy()
+    replace_segment(orders.target, empty_batch(0, 2, 0))  # as recovery leaves it
+    assert_stopped(orders, "the target has lost records", [])
+
+
+def test_a_first_copy_that_wrote_only_fillers_continues(orders):
+    trim(orders.source, 1)
+    fault = orders.source.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED", times=None)
+    assert "the mirror lacks a permission on the source" in orders.run().err
+    fault.remove()
+    replace_segment(orders.target, empty_batch(0, 0, 0))
+    trim(orders.source, 2)
+    orders.copy()
+    assert orders.is_identical()

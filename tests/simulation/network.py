@@ -110,7 +110,7 @@ class Connection:
         self._name = name
         self._transport = None
 
-    async def call(self, api_name, version=None, **fields):
+    async def call(self, api_name, version=None, *, tags=(), **fields):
         """Send a request, given as nested dictionaries, and return the response. Raises `NetworkException`."""
         world, api = self._world, API[ApiKey[api_name]]
         version = api.max_version if version is None else version
@@ -119,7 +119,9 @@ class Connection:
                 raise NetworkException
             self._transport = Transport(world, world.machine.process)
         world.trace(self._name, ">", api_name, version, fields)
-        data = await self._transport.send(frame(build(api.request, fields), version))
+        request = build(api.request, fields)
+        request.unknown_tags = tags
+        data = await self._transport.send(frame(request, version))
         if data is None:
             world.trace(self._name, "< disconnected")
             raise NetworkException

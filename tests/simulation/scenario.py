@@ -22,6 +22,7 @@ from tests.simulation.cost import constant_cost
 from tests.simulation.drills import failed_first_batch, freeing_a_full_disk, outage, share_backlog
 from tests.simulation.faults import Faults
 from tests.simulation.loop import DAY, HOUR
+from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts
 from tests.simulation.settings import topic_settings
@@ -34,6 +35,7 @@ DRILLS = {
     corruption: 0.04,
     freeing_a_full_disk: 0.1,
     constant_cost: 0.03,
+    mirror: 0.06,
 }
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}
@@ -45,6 +47,7 @@ class Scenario:
         """`excluded` names faults and drills to leave out."""
         self.world = world
         self.random = world.random
+        world.excluded = excluded
         self.faults = Faults(world, excluded)
         self.drills = [drill for drill in DRILLS if drill.__name__ not in excluded]
         self.auditor = Auditor(world, "auditor")

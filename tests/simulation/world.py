@@ -29,6 +29,8 @@ class World:
         self.settings = broker_settings(self.random) if settings is None else REQUIRED | settings
         self.has_metrics = self.chance(0.4)  # they disable the fast paths, and a scrape opens every log
         self.response_loss_rate = 0
+        self.excluded = ()
+        """The names of the faults and drills that this run leaves out."""
         self.loop = SimulatedLoop(tick_seconds=self.random.choice((1e-6, 1e-6, 0.002)))
         self.threads = SimulatedThreads(self.loop, self.random)
         self.device = Device(self.random, self.trace)

@@ -322,7 +322,7 @@ class Broker:
         mirror = partition.mirror
         if mirror is not None:
             producer = partition.find_producer(marker.producer.producer_id)
-            if producer is None or producer.txn_first_offset == NO_OFFSET:
+            if producer is None or (producer.txn_first_offset == NO_OFFSET and not mirror.is_promoting):
                 done(None)  # the transaction added this partition but could not write to it, and must still end
                 return
             if marker.is_commit or not mirror.is_promoting:

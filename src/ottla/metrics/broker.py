@@ -19,6 +19,7 @@ from ottla.dialects.listener import Listener
 from ottla.engines.base import Engine, StorageOperation
 from ottla.metrics.groups import collect_groups
 from ottla.metrics.lag import LagReader
+from ottla.metrics.mirrors import collect_mirrors
 from ottla.metrics.network import collect_listeners, collect_requests
 from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
@@ -108,6 +109,7 @@ class BrokerMetrics:
         await collect_groups(scrape, self._broker, self._lag)
         unstable = await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end
         self._transactions.collect(scrape, unstable)
+        await collect_mirrors(scrape, self._broker)
         self._collect_broker(scrape)  # after the topics, because opening a log can reveal a problem
         self._formatted = scrape.formatted
         return await scrape.format(PROCESS_COLLECTOR.collect())

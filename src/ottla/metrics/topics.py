@@ -22,7 +22,10 @@ OFFLINE: Final = Family("ottla_offline_partitions", "Partitions that cannot be r
 
 
 async def collect_topics(scrape: Scrape, broker: Broker) -> list[Partition]:
-    """Returns the partitions whose last stable offset is below the high watermark."""
+    """Returns the partitions whose last stable offset is below the high watermark.
+
+    Mirrors are left out, because the coordinators of their transactions are in the source.
+    """
     unstable = []
     offline = set()
     for name in list(broker.image.topic_names()):
@@ -40,7 +43,7 @@ async def collect_topics(scrape: Scrape, broker: Broker) -> list[Partition]:
             except KafkaError:  # it has another leader, or was deleted meanwhile
                 continue
             else:
-                if offsets.last_stable_offset < offsets.high_watermark:
+                if offsets.last_stable_offset < offsets.high_watermark and partition.mirror is None:
                     unstable.append(partition)
                 scrape.add(END_OFFSET, offsets.high_watermark, name, str(number))
                 scrape.add(START_OFFSET, offsets.log_start_offset, name, str(number))

@@ -78,13 +78,14 @@ class Promotion:
             source = await self._check_or_abandon(source, quiet_seconds)
         mirrors = await self._refuse_copies(set(mirrors))
         partitions = {key: topic_id for mirror in mirrors.values() for key, topic_id in mirror.partitions.items()}
-        await self._wait_for_leaders(partitions, lambda one: not one.is_copying and one.high_watermark == one.log_end)
+        await self._wait_for_leaders(partitions, _is_settled)
         ends = {} if source is None else await self._finish_with_source(source, mirrors)
         status = await read_status(self._target, mirrors.values(), ends)
         if source is not None and not self._is_forced and (late := [row for row in status if row.lag]):
             names = some(TopicPartition(row.topic, row.partition) for row in late)
             self._problems.append(f"the source received records during the promotion, which were not copied: {names}")
         aborted = await self._abort_transactions(list(partitions))
+        await self._wait_for_leaders(partitions, _is_settled)  # the markers of another promotion, too
         await self._remove_marks(mirrors)
         await self._wait_for_leaders(partitions, lambda one: not one.is_mirror)
         return Promoted(list(mirrors), status, aborted, list(dict.fromkeys(self._problems)))
@@ -244,6 +245,10 @@ class Promotion:
                         f"{one.txn_start_offset}"
                     )
         return aborted
+
+
+def _is_settled(state: PartitionState) -> bool:
+    return not state.is_copying and state.high_watermark == state.log_end
 
 
 def _why_incomplete(point: ResumePoint | Stop | KafkaError, end_before: int | None, stable: int | KafkaError) -> str:

@@ -112,19 +112,21 @@ def _judge(
     if point.source_end < point.end:
         return DIVERGED
     if not point.end or (not state.log_start and copy is not None and _is_leading_filler(copy)):
-        return point._replace(is_empty=True)
-    if point.end < point.source_start:
+        point = point._replace(is_empty=True)
+    elif point.end < point.source_start:
         return Stop(
             f"the source deleted offsets {point.end} to {point.source_start - 1} before they were copied; the copy is "
             f"kept; {COPY_AGAIN}"
         )
-    if point.end == point.source_start:
+    if point.end <= point.source_start:
         return point
     if isinstance(read, bytes) and read and read[MAGIC_AT] != CURRENT_MAGIC:
         return old_format(point.end - 1)
     original = _batch(read)
     if original is None or original.base_offset >= point.end:  # the source has no batch there
         return point if pair.is_compacted or copy is None or not copy.count else DIVERGED
+    if copy is not None and not copy.count and not copy.has_producer_id and original.count:
+        return Stop(f"the target has lost records before offset {point.end}, see its log; {COPY_AGAIN}")
     if copy is not None and not _is_same(copy, original, may_be_compacted=pair.is_compacted):
         return DIVERGED
     return point._replace(epoch=original.partition_leader_epoch)

@@ -548,7 +548,8 @@ class _Loader:
         if segment.next_offset < end_offset:
             self._remove_stray_snapshots(segment.next_offset)
             self._write_epochs(partial(self._epochs.truncate_from_end, segment.next_offset))
-            self._tail.finish_truncation(segment, end_offset, self._epochs.latest_epoch)
+            is_mirror = bool(self._config.ottla_mirror)
+            self._tail.finish_truncation(segment, end_offset, self._epochs.latest_epoch, is_mirror=is_mirror)
 
     def _sync(self, checked: list[Segment], *, is_on_disk: bool) -> None:
         """Sync the recovered segments: a killed process may have left them only in the page cache.

@@ -83,13 +83,16 @@ class TailPolicy:
                     end_offset = max(end_offset, piece.next_offset)
         return end_offset
 
-    def finish_truncation(self, active: Segment, end_offset: int, leader_epoch: int) -> None:
-        """Report the removal of intact batches. After a hole, keep their offsets from being reused."""
+    def finish_truncation(self, active: Segment, end_offset: int, leader_epoch: int, *, is_mirror: bool) -> None:
+        """Report the removal of intact batches. After a hole, keep their offsets from being reused.
+
+        A mirror does reuse them, for the same records.
+        """
         message = (
             f"{self._partition}: offsets {active.next_offset} to {end_offset - 1} were truncated at invalid bytes that "
             "are not known to have been synced before the crash; they are saved in *.removed files"
         )
-        if self._damage is Damage.HOLES:
+        if self._damage is Damage.HOLES and not is_mirror:
             _extend(active, end_offset, leader_epoch)
         self._context.health.report(Problem("truncation", self._partition, message), _log)
 

@@ -1,0 +1,32 @@
+"""The commands of the standby guide, which need more brokers than a page gets."""
+
+import shlex
+from contextlib import ExitStack
+from dataclasses import replace
+
+from ottla.testing import EmbeddedBroker
+from tests.mirror.harness import commit, values
+from tests.support.pages import ROOT, Reader, left_to
+from tests.support.process import OTTLA, launched
+
+
+def test_the_standby_guide_works(tmp_path):
+    with ExitStack() as stack:
+        brokers = {name: stack.enter_context(EmbeddedBroker()) for name in ("primary", "standby", "backup")}
+        brokers["primary"].create_topic("orders", 1)
+        for value in ("one", "two", "three"):
+            brokers["primary"].produce("orders", value)
+        commit(brokers["primary"], "billing", 2)
+        for block in left_to(
+            ROOT / "docs/mirror/standby.md", "tests/mirror/test_guide.py::test_the_standby_guide_works"
+        ):
+            text = block.text
+            for name, broker in brokers.items():
+                text = text.replace(f"{name}:9092", broker.address)
+            if block.language == "sh" and "--until" not in text:  # it keeps running
+                copier = stack.enter_context(launched([*OTTLA, *shlex.split(text)[1:]]))
+                copier.wait_for_output("caught up")
+            else:
+                Reader(tmp_path).do(replace(block, text=text, mark=None))
+        assert copier.process.wait(60) == 0
+        assert values(brokers["backup"]) == [b"one", b"two", b"three"]
