@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
+from ottla.client.cluster import Cluster
 from ottla.clock import Clock
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
@@ -41,8 +42,8 @@ def topic_of(subject: str) -> str:
 class Caller:
     """The permissions of a client's identity. Without a client, everything is allowed."""
 
-    def __init__(self, admin: Admin | None) -> None:
-        self._admin = admin
+    def __init__(self, cluster: Cluster | None) -> None:
+        self._cluster = cluster
 
     async def require(self, operation: Operation, *subjects: str) -> None:
         """Raise `ApiError` unless the operation is allowed on all subjects."""
@@ -51,26 +52,26 @@ class Caller:
 
     async def allowed(self, operation: Operation, subjects: Iterable[str]) -> set[str]:
         """Return those of the subjects on which the operation is allowed."""
-        if self._admin is None:
+        if self._cluster is None:
             return set(subjects)
         topics = {subject: topic_of(subject) for subject in subjects}
         distinct, allowed = list(set(topics.values())), set[str | None]()
         for start in range(0, len(distinct), TOPICS_PER_REQUEST):
-            response = await _describe(self._admin, distinct[start : start + TOPICS_PER_REQUEST])
+            response = await _describe(self._cluster, distinct[start : start + TOPICS_PER_REQUEST])
             allowed.update(one.name for one in response.topics if one.topic_authorized_operations >> operation & 1)
         return {subject for subject, topic in topics.items() if topic in allowed}
 
 
-async def _describe(admin: Admin, topics: Collection[str]) -> MetadataResponse:
+async def _describe(cluster: Cluster, topics: Collection[str]) -> MetadataResponse:
     """Metadata reports the permitted operations even on a topic that does not exist."""
-    if (await admin.cluster.any_connection()).version_for(ApiKey.METADATA) < _OPERATIONS_FROM_VERSION:
+    if (await cluster.any_connection()).version_for(ApiKey.METADATA) < _OPERATIONS_FROM_VERSION:
         raise UnsupportedVersion("applying ACLs to subjects needs Kafka 2.3 or newer")
     request = MetadataRequest(
         topics=[MetadataRequestTopic(name=topic) for topic in topics],
         allow_auto_topic_creation=False,
         include_topic_authorized_operations=True,
     )
-    return await admin.cluster.call(ApiKey.METADATA, request, MetadataResponse)
+    return await cluster.call(ApiKey.METADATA, request, MetadataResponse)
 
 
 @dataclass(slots=True)
@@ -92,7 +93,7 @@ class Logins:
         self._clock = clock
         self._mechanisms = list(dict.fromkeys(name for listener in listeners for name in listener.mechanisms))
         is_anonymous = bool(listeners) and not self._mechanisms
-        self._anonymous = Admin(listeners[0].bootstrap, cluster=listeners[0].cluster) if is_anonymous else None
+        self._anonymous = Cluster(listeners[0].bootstrap, listeners[0].cluster) if is_anonymous else None
         self._logins: dict[bytes, _Login] = {}  # the least recently used is first
         self._checks: dict[bytes, asyncio.Task[_Login]] = {}
 
@@ -107,9 +108,10 @@ class Logins:
                 self._checks[key] = asyncio.create_task(self._check(key, authorization))
                 self._checks[key].add_done_callback(lambda check: check.cancelled() or check.exception())
             login = await asyncio.shield(self._checks[key])
-        if self._logins.pop(key, None) is login:
-            self._logins[key], login.used_at = login, now
-        return Caller(login.admin)
+        login.used_at = now
+        if key in self._logins:
+            self._logins[key] = self._logins.pop(key)
+        return Caller(login.admin.cluster)
 
     async def _check(self, key: bytes, authorization: str) -> _Login:
         try:
@@ -146,7 +148,7 @@ class Logins:
 
     async def _end(self, key: bytes) -> None:
         if (login := self._logins.pop(key, None)) is not None:
-            await login.admin.close()
+            await login.admin.cluster.close()  # after `admin.close`, a running request would reconnect
 
     async def aclose(self) -> None:
         for check in self._checks.values():

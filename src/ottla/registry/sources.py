@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from ottla.registry import names
 from ottla.registry.model import Content, Version
@@ -10,7 +11,7 @@ from ottla.registry.storage.state import State
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
 from ottla.schemas.model import InvalidSchema, Reference, SchemaType, Source
 
-LATEST = -1
+LATEST: Final = -1
 
 
 def pin_references(state: State, context: str, content: Content, *, deleted: bool = False) -> Content:

@@ -18,6 +18,16 @@ class _Server(uvicorn.Server):
         """Leave signals to the caller."""
         return nullcontext()
 
+    async def main_loop(self) -> None:
+        try:
+            await super().main_loop()
+        except asyncio.CancelledError:  # the event loop is closing, so there will be no graceful shutdown
+            for server in self.servers:
+                server.close()
+            for connection in list(self.server_state.connections):
+                connection.transport.abort()
+            raise
+
 
 async def serve_http(app: ASGIApp, listener: socket.socket, tls: SSLContext | None = None) -> None:
     """Serve until cancelled, then give running requests a second to finish."""
@@ -31,6 +41,7 @@ async def serve_http(app: ASGIApp, listener: socket.socket, tls: SSLContext | No
         log_config=None,
         access_log=False,
         server_header=False,
+        timeout_keep_alive=75,  # longer than clients keep a connection, or a request could race its closing
         timeout_graceful_shutdown=1,
     )
     config.load()

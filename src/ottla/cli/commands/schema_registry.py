@@ -74,9 +74,10 @@ def registry(
                 await admin.close()
         return DONE
 
-    handler = logging.StreamHandler()
+    logger, handler = logging.getLogger("ottla.registry"), logging.StreamHandler()
     handler.setFormatter(LogLines())
-    logging.getLogger("ottla.registry").addHandler(handler)
+    logger.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: logger.removeHandler(handler))
     run(work())
 
 

@@ -50,7 +50,7 @@ async def get_text(call: Call) -> Text:
 
 
 async def referenced_by(call: Call) -> list[int]:
-    state, version = await _find(call, deleted=True if call.version else call.flag("deleted"))
+    state, version = await _find(call, deleted=call.version is not None or call.flag("deleted"))
     users = [user for user in state.by_target[version.subject, version.number] if not user.is_deleted]
     return call.page(sorted({user.id for user in users}))
 

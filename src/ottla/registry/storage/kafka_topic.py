@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
@@ -21,7 +21,7 @@ from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_
 
 T = TypeVar("T")
 
-_PARTITION = TopicPartition(TOPIC, 0)
+_PARTITION: Final = TopicPartition(TOPIC, 0)
 
 
 class KafkaTopic:

@@ -83,7 +83,7 @@ class State:
         return [Change(spelling) for spelling in (*sorted(self._other_spellings.get(key, ())), key)]
 
     def apply(self, raw_key: bytes, raw_value: bytes | None) -> None:
-        """Replay a record. Raises `ValueError`, without a change, if it is malformed."""
+        """Replay a record. Raises `ValueError` if it is malformed."""
         key = records.decode_object(raw_key)
         keytype = key.get("keytype")
         if keytype == records.NOOP and records.RETIRED_ID in key and raw_value:
@@ -101,6 +101,8 @@ class State:
                 self._apply_scoped(keytype, names.qualify(field(key, "subject", str, "")), value)
 
     def _apply_version(self, raw_key: bytes, subject: str, number: int, value: Json | None) -> None:
+        if value is not None:  # the id counts as used even if the rest is malformed
+            self._note_id(names.split(subject)[0], field(value, "id", int))
         self._put(subject, number, None if value is None else records.decode_version(subject, number, value))
         if raw_key != (key := records.version_key(subject, number)):
             self._other_spellings.setdefault(key, set()).add(raw_key)
@@ -143,7 +145,6 @@ class State:
         if other is not None and other.content != version.content:
             _log.warning("id %d is stored for two schemas: %s, and %s, which is served", version.id, other, version)
         self._index(version, is_present=True)
-        self._note_id(context, version.id)
         self.contexts.add(context)
 
     def _note_id(self, context: str, schema_id: int) -> None:

@@ -78,8 +78,8 @@ class Store:
             self._next_read = None  # later callers need a later read
             if self.state.topic_id is None or not await self._read_to_end(self.state, is_loading=False):
                 state = State()
-                while not await self._read_to_end(state, is_loading=True):
-                    state = State()
+                if not await self._read_to_end(state, is_loading=True):
+                    raise ApiError(Code.STORE_FAILED, f"{TOPIC} was deleted or truncated while it was being read")
                 if self.state.topic_id is not None and state.position < self.state.position:
                     _log.warning("%s was deleted or lost records; their schemas are gone", TOPIC)
                 self.state = state
