@@ -24,6 +24,8 @@ from confluent_kafka.admin import AdminClient
 
 from tests.install.shell import SECONDS, environment, serving, shell
 from tests.support.pages import ROOT, left_to
+from tests.support.ports import find_free_port
+from tests.support.registry import Api, protobuf
 
 MOVED: Final = re.compile(
     r"(?<![\w./-])/(?=(?:(?:opt|var/lib)/(?:ottla|kafka)|etc/(?:ottla|systemd)|dev/shm|wheels|source)\b)"
@@ -220,7 +222,9 @@ def test_the_steps_of_the_image_make_one_that_serves(tmp_path_factory):
         "KAFKA_LOG_DIRS": moved("/var/lib/kafka/data", build.root),
     }
     words = [moved(word, build.root) for name in ("ENTRYPOINT", "CMD") for word in json.loads(build.settings[name])]
-    with serving(words, build.environment | compose) as address:
+    registry = f"127.0.0.1:{find_free_port()}"
+    with serving([*words, "--registry", registry], build.environment | compose) as address:
+        assert Api(f"http://{registry}").register("s", protobuf("p", "int32 weight = 1;")) == 1
         cluster = AdminClient({"bootstrap.servers": address}).list_topics(timeout=30)
         assert (cluster.cluster_id, cluster.brokers[7].host) == (compose["CLUSTER_ID"], "localhost")
         execute(shlex.join(json.loads(build.settings["HEALTHCHECK"].partition(" CMD ")[2])))

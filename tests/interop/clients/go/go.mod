@@ -5,6 +5,7 @@ go 1.24.0
 require (
 	github.com/twmb/franz-go v1.20.6
 	github.com/twmb/franz-go/pkg/kadm v1.17.1
+	github.com/twmb/franz-go/pkg/sr v1.6.0
 )
 
 require (
