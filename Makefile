@@ -22,9 +22,11 @@ PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=
 FRANZ := .cache/interop/franz
 FRANZ_SHARE := .cache/interop/franz-share
 FRANZ_TRANSACTIONS := .cache/interop/franz-transactions
+FRANZ_REGISTRY := .cache/interop/franz-registry
 QUIX := .cache/interop/quix/.complete
 LESSON := .cache/interop/lesson
 KAFKAJS := .cache/interop/js/node_modules/.package-lock.json
+KAFKAJS_REGISTRY := .cache/interop/js-registry/node_modules/.package-lock.json
 PROZESS := .cache/interop/prozess/node_modules/.package-lock.json
 JAFKA := .cache/interop/jafka/classes/JafkaClient.class
 KAFKA := .cache/kafka-4.4.0
@@ -45,6 +47,7 @@ MINUTES ?= 10
 SERVE ?=
 PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
+REGISTRY ?= 127.0.0.1:8081
 UPGRADE ?=
 
 .DEFAULT_GOAL := help
@@ -76,8 +79,8 @@ $(BUILT): $(RUNTIME) $(SOURCES) pyproject.toml setup.py
 
 build: $(BUILT) ## build the wheel and install it as .venv/bin/ottla
 
-serve: $(BUILT) ## start a broker on localhost:9092, with its console on localhost:9080 and its data in ./ottla-data
-	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(SERVE)
+serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 9080, its schema registry on 8081 and its data in ./ottla-data
+	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(if $(REGISTRY),--registry $(REGISTRY)) $(SERVE)
 
 cluster: $(INSTALLED) $(SEAWEEDFS) ## start PostgreSQL, SeaweedFS and three brokers from localhost:9092 (PORT), with temporary data
 	@$(BIN)/python -m tests.cluster.local --port $(PORT)
@@ -104,6 +107,9 @@ $(FRANZ_SHARE): $(wildcard tests/interop/clients/go-share/*)
 $(FRANZ_TRANSACTIONS): $(wildcard tests/interop/clients/go/transactions/* tests/interop/clients/go/go.*)
 	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./transactions
 
+$(FRANZ_REGISTRY): $(wildcard tests/interop/clients/go/registry/* tests/interop/clients/go/go.*)
+	@mkdir -p $(@D) && cd tests/interop/clients/go && go build -mod=readonly -o $(CURDIR)/$@ ./registry
+
 # Quix Streams requires an older confluent-kafka, so it gets its own environment.
 $(QUIX): tests/interop/clients/quix/requirements.txt
 	@$(PYTHON) -m venv $(@D) && $(@D)/bin/pip --disable-pip-version-check install -q --no-compile -r $< && touch $@
@@ -114,6 +120,11 @@ $(LESSON): $(wildcard tests/interop/clients/lesson/*)
 $(KAFKAJS): $(wildcard tests/interop/clients/js/package*.json)
 	@mkdir -p .cache/interop/js && cp tests/interop/clients/js/package*.json tests/interop/clients/js/.npmrc .cache/interop/js
 	@npm ci --silent --no-audit --no-fund --prefix .cache/interop/js && touch $@
+
+$(KAFKAJS_REGISTRY): $(wildcard tests/interop/clients/js-registry/package*.json)
+	@mkdir -p .cache/interop/js-registry
+	@cp tests/interop/clients/js-registry/package*.json tests/interop/clients/js-registry/.npmrc .cache/interop/js-registry
+	@cd .cache/interop/js-registry && npm ci --silent --no-audit --no-fund --ignore-scripts && touch $(CURDIR)/$@
 
 $(PROZESS): $(wildcard tests/interop/clients/prozess/package*.json)
 	@mkdir -p .cache/interop/prozess
@@ -165,7 +176,7 @@ $(FLINK)/NumberRecords.class: tests/interop/clients/flink/NumberRecords.java $(F
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
-clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(QUIX) $(LESSON) $(KAFKAJS) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
+clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACTIONS) $(FRANZ_REGISTRY) $(QUIX) $(LESSON) $(KAFKAJS) $(KAFKAJS_REGISTRY) $(PROZESS) $(JAFKA) $(JAVA) $(CONNECT) $(OLDEST_JAVA) $(NODE_RDKAFKA) $(KAFKA_PYTHON)
 
 interop: $(INSTALLED) clients ## run third-party clients against the broker; needs the programs that .ci/run installs
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(BIN)/python -m pytest -q -n $(WORKERS) --timeout 300 --durations=10 tests/interop
