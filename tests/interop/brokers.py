@@ -6,10 +6,12 @@ The same suite runs against both. Against Kafka (`OTTLA_INTEROP_BROKER=kafka`) i
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from abc import ABC, abstractmethod
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, Self
 
 from tests.support.ports import find_free_port, is_open
 from tests.support.process import READY, ServerProcess, command
@@ -22,6 +24,23 @@ QUICK_JVM: Final = {"KAFKA_JVM_PERFORMANCE_OPTS": "-XX:TieredStopAtLevel=1 -XX:+
 """Short-lived JVMs spend most of their CPU time in the optimizing compiler."""
 
 STOP_TIMEOUT_S: Final = 30.0
+
+CLUSTER_ID: Final = "MkU3OEVBNTcwNTJENDM2Qg"
+NODE_PROPERTIES: Final = """
+node.id={node_id}
+process.roles={roles}
+listeners={listeners}
+log.dirs={data}
+controller.quorum.voters=1@127.0.0.1:{controller_port}
+controller.listener.names=CONTROLLER
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+offsets.topic.num.partitions=1
+transaction.state.log.num.partitions=1
+default.replication.factor=3
+auto.leader.rebalance.enable=false
+group.initial.rebalance.delay.ms=0
+log.cleaner.dedupe.buffer.size=2097152
+"""
 
 
 class Broker(Protocol):
@@ -123,6 +142,61 @@ class KafkaBroker(BrokerProcess):
 
     def is_ready(self, printed: str) -> bool:
         return is_open("127.0.0.1", self._port)
+
+
+class KafkaNode(BrokerProcess):
+    """A broker of a `KafkaCluster`. Node 1 is also its controller."""
+
+    def __init__(self, folder: Path, node_id: int, controller_port: int, *settings: str) -> None:
+        super().__init__(folder)
+        self._port = controller_port + node_id
+        self.address = f"127.0.0.1:{self._port}"
+        roles, listeners = "broker", f"PLAINTEXT://{self.address}"
+        if node_id == 1:
+            roles, listeners = "broker,controller", f"{listeners},CONTROLLER://127.0.0.1:{controller_port}"
+        common = NODE_PROPERTIES.format(
+            node_id=node_id, roles=roles, listeners=listeners, data=self.data, controller_port=controller_port
+        )
+        self._properties = folder / "server.properties"
+        self._properties.write_text(common + "\n".join(settings))
+
+    def start(self) -> None:
+        if not self.data.exists():
+            formatting = [KAFKA_HOME / "bin/kafka-storage.sh", "format", "-t", CLUSTER_ID, "-c", self._properties]
+            subprocess.run(formatting, check=True, env=os.environ | QUICK_JVM)
+        super().start()
+
+    def command(self) -> list[str]:
+        return ["env", "KAFKA_HEAP_OPTS=-Xmx384m", str(KAFKA_HOME / "bin/kafka-server-start.sh"), str(self._properties)]
+
+    def is_ready(self, printed: str) -> bool:
+        return is_open("127.0.0.1", self._port)
+
+
+class KafkaCluster:
+    """Three Apache Kafka brokers, which run until the end of a `with` block."""
+
+    def __init__(self, folder: Path, *settings: str) -> None:
+        port = find_free_port(4)
+        self.nodes = {node_id: KafkaNode(folder / str(node_id), node_id, port, *settings) for node_id in (1, 2, 3)}
+        self.address = ",".join(node.address for node in reversed(self.nodes.values()))
+
+    def __enter__(self) -> Self:
+        try:
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(KafkaNode.start, self.nodes.values()))
+        except BaseException:
+            self.kill()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def kill(self) -> None:
+        for node in self.nodes.values():
+            if node.is_running:
+                node.kill()
 
 
 def make_broker(folder: Path, *settings: str) -> Broker:

@@ -2,9 +2,7 @@
 
 import asyncio
 import json
-import os
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -12,88 +10,22 @@ from ottla.client import Admin, Consumer, GroupSettings, IsolationLevel, Produce
 from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
 from tests.client.producer.transaction_conformance import TransactionConformance
-from tests.interop.brokers import KAFKA_HOME, OTTLA, BrokerProcess
-from tests.support.ports import find_free_port, is_open
+from tests.interop.brokers import OTTLA, KafkaCluster
 
 pytestmark = pytest.mark.timeout(400)
 
 VICTIM = 3
-JVM = {"KAFKA_HEAP_OPTS": "-Xmx384m", "JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"}
-PROPERTIES = """
-node.id={node_id}
-process.roles={roles}
-listeners={listeners}
-log.dirs={data}
-controller.quorum.voters=1@127.0.0.1:{controller_port}
-controller.listener.names=CONTROLLER
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
-offsets.topic.num.partitions=1
-transaction.state.log.num.partitions=1
-default.replication.factor=3
-auto.leader.rebalance.enable=false
-group.initial.rebalance.delay.ms=0
-log.cleaner.dedupe.buffer.size=2097152
-"""
-
-
-class KafkaNode(BrokerProcess):
-    """A broker of the cluster. Node 1 is also its controller."""
-
-    def __init__(self, folder, node_id, controller_port):
-        super().__init__(folder)
-        self.address = f"127.0.0.1:{controller_port + node_id}"
-        roles, listeners = "broker", f"PLAINTEXT://{self.address}"
-        if node_id == 1:
-            roles, listeners = "broker,controller", f"{listeners},CONTROLLER://127.0.0.1:{controller_port}"
-        self._properties = folder / "server.properties"
-        self._properties.write_text(
-            PROPERTIES.format(
-                node_id=node_id, roles=roles, listeners=listeners, data=self.data, controller_port=controller_port
-            )
-        )
-
-    def start(self):
-        command = [
-            KAFKA_HOME / "bin/kafka-storage.sh",
-            "format",
-            "-g",
-            "-t",
-            "MkU3OEVBNTcwNTJENDM2Qg",
-            "-c",
-            self._properties,
-        ]
-        subprocess.run(command, check=True, env={**os.environ, **JVM})
-        super().start()
-
-    def command(self):
-        return [
-            "env",
-            *map("=".join, JVM.items()),
-            str(KAFKA_HOME / "bin/kafka-server-start.sh"),
-            str(self._properties),
-        ]
-
-    def is_ready(self, printed):
-        return is_open("127.0.0.1", int(self.address.split(":")[1]))
 
 
 @pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    port = find_free_port(4)
-    nodes = {node_id: KafkaNode(tmp_path_factory.mktemp("kafka"), node_id, port) for node_id in (1, 2, 3)}
-    try:
-        with ThreadPoolExecutor() as pool:
-            list(pool.map(KafkaNode.start, nodes.values()))
-        yield nodes
-    finally:
-        for node in nodes.values():
-            if node.is_running:
-                node.kill()
+def cluster(tmp_path_factory):
+    with KafkaCluster(tmp_path_factory.mktemp("kafka")) as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
-def address(nodes):
-    return ",".join(node.address for node in reversed(nodes.values()))
+def address(cluster):
+    return cluster.address
 
 
 async def move(address, partition, replicas):
@@ -141,7 +73,7 @@ class TestTransactionsOnKafka(TransactionConformance):
     pass
 
 
-def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(nodes, address):
+def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, address):
     """Runs last, since the broker stays down."""
     partition = TopicPartition("failover", 0)
     values = [b"%d" % number for number in range(20)]
@@ -186,7 +118,7 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(nodes, addres
                     first = await asyncio.to_thread(following.stdout.readline)
                     await producer.begin_transaction()
                     await producer.send_and_wait("failover", values[10])
-                    nodes[VICTIM].kill()
+                    cluster.nodes[VICTIM].kill()
                     *reads, groups, trimmed, described, _, _, _ = await asyncio.gather(
                         read(classic),
                         read(modern),
