@@ -8,9 +8,10 @@ from functools import cached_property
 import pytest
 
 from ottla import client
-from ottla.client import admin, security, sync
+from ottla.client import admin, registry, security, sync
 from ottla.client.errors import NotAssigned
 from ottla.client.lite import LiteClient
+from tests.support.ports import find_free_port
 
 CLIENTS = ("Admin", "Consumer", "Producer", "ShareConsumer")
 OPERATIONS = [name for name, member in vars(client.Admin).items() if isinstance(member, cached_property)]
@@ -124,7 +125,23 @@ def test_every_client_argument_is_checked(ottla_broker, module, name):
     assert ottla_broker.records("t") == []
 
 
-SETTINGS = [getattr(client, name) for name in client.__all__ if name.endswith("Settings")]
+def test_the_registry_clients_are_alike_and_check_their_arguments():
+    url, schema = f"127.0.0.1:{find_free_port()}", registry.Schema('"int"')
+    original = registry.RegistryClient(url)
+    assert parameters(sync.RegistryClient) == parameters(registry.RegistryClient)
+    assert asyncio.run(accepted_mistakes(registry.RegistryClient, url=url)) == []
+    with sync.RegistryClient(url) as derived:
+        assert public(original).keys() == public(derived).keys()
+        for name, method in public(original).items():
+            assert parameters(public(derived)[name]) == parameters(method)
+            assert asyncio.run(accepted_mistakes(getattr(original, name), schema=schema)) == []
+    for kind in (registry.RegistrySerializer, registry.RegistryDeserializer, registry.RecordDecoder):
+        assert asyncio.run(accepted_mistakes(kind, registry=original)) == []
+
+
+SETTINGS = [
+    getattr(package, name) for package in (client, registry) for name in package.__all__ if name.endswith("Settings")
+]
 
 
 @pytest.mark.parametrize(
@@ -132,6 +149,7 @@ SETTINGS = [getattr(client, name) for name in client.__all__ if name.endswith("S
     [
         *SETTINGS,
         admin.NewTopic,
+        registry.Schema,
         client.ClientProperties,
         LiteClient,
         *(getattr(security, name) for name in security.__all__),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -9,15 +10,15 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from ottla.client.registry.cache import Cache
-from ottla.client.registry.client import RegistryClient, context_prefix, load_schema, load_shape
+from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
-from ottla.client.validation import checked_arguments, hot_path
+from ottla.client.validation import checked_arguments, hot_path, wrong_type
 from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
-from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema
+from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, Source
 from ottla.schemas.wire import frame
 
 RETRY_AFTER_SECONDS: Final = 30.0
@@ -53,7 +54,8 @@ class RegistrySerializer(PreparedSerializer):
 
     Args:
         registry: The registry.
-        schema: The schema to write. None uses a version that the subject already has.
+        schema: The schema to write, or a generated Protobuf class, whose imports become subjects named by their files.
+            None uses a version that the subject already has.
         subject: The subject. By default `strategy` names it.
         strategy: "topic", "record" or "topic_record". The last two need `schema`, for the record's name.
         auto_register: Register `schema` if the subject lacks it. If False, it is only looked up.
@@ -69,7 +71,7 @@ class RegistrySerializer(PreparedSerializer):
     def __init__(
         self,
         registry: RegistryClient,
-        schema: Schema | None = None,
+        schema: Schema | type | None = None,
         *,
         subject: str | None = None,
         strategy: SubjectStrategy = SubjectStrategy.TOPIC,
@@ -83,6 +85,10 @@ class RegistrySerializer(PreparedSerializer):
             raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
         if isinstance(version, str) and version != "latest":
             raise ValueError(f"version is {version!r}; expected an integer or 'latest'")
+        if isinstance(schema, type):
+            if (name := getattr(getattr(schema, "DESCRIPTOR", None), "full_name", None)) is None:
+                raise wrong_type("schema", schema, "a Schema or a generated Protobuf class")
+            message = f".{name}"
         self._registry = registry
         self._schema = schema
         self._subject = subject
@@ -114,7 +120,9 @@ class RegistrySerializer(PreparedSerializer):
     async def _subject_for(self, topic: str, is_key: bool) -> str:
         if self._strategy is SubjectStrategy.TOPIC or self._schema is None:
             return f"{topic}-{'key' if is_key else 'value'}"
-        name = (await load_shape(self._registry, self._schema, None, self._message)).name
+        name: str | None = str(self._message).removeprefix(".")
+        if isinstance(self._schema, Schema):
+            name = (await load_shape(self._registry, self._schema, None, self._message)).name
         if name is None:
             raise InvalidSchema(f"strategy={self._strategy.value!r} needs a named record, or a JSON schema's title")
         return name if self._strategy is SubjectStrategy.RECORD else f"{topic}-{name}"
@@ -124,15 +132,35 @@ class RegistrySerializer(PreparedSerializer):
         if schema is None or self._version is not None:
             found = await registry.version(subject, "latest" if self._version is None else self._version)
             schema, schema_id = found.schema, found.id
-        elif self._auto_register:
-            schema_id = await registry.register(subject, schema, normalize=self._normalize)
         else:
-            schema_id = (await registry.lookup(subject, schema, normalize=self._normalize)).id
-        if self._normalize and schema is self._schema:  # the stored form may order Protobuf's messages differently
-            schema = await registry.schema(schema_id, subject=subject)
+            if isinstance(schema, type):
+                schema = await self._with_imports(await asyncio.to_thread(_source_of, schema), context_of(subject), {})
+            schema_id = await self._id_of(subject, schema)
+            if self._normalize:  # the stored form may order Protobuf's messages differently
+                schema = await registry.schema(schema_id, subject=subject)
         parsed = await registry.parse(schema, subject=subject)
         encode = partial(parsed.encode, from_json=self._from_json, message=self._message)
         return Encoding(subject, schema_id, schema, encode)
+
+    async def _id_of(self, subject: str, schema: Schema) -> int:
+        if self._auto_register:
+            return await self._registry.register(subject, schema, normalize=self._normalize)
+        return (await self._registry.lookup(subject, schema, normalize=self._normalize)).id
+
+    async def _with_imports(self, source: Source, context: str, known: dict[str, Reference]) -> Schema:
+        for name, imported in source.references:
+            if name not in known:
+                schema = await self._with_imports(imported, context, known)
+                await self._id_of(context + name, schema)
+                found = await self._registry.lookup(context + name, schema, normalize=self._normalize)
+                known[name] = Reference(name, name, found.version)
+        return Schema(source.text, source.type, [known[name] for name, _ in source.references])
+
+
+def _source_of(message: type) -> Source:
+    from ottla.schemas.protobuf.schema import source_of
+
+    return source_of(message)
 
 
 class _Missing(NamedTuple):
