@@ -40,6 +40,7 @@ FORMS = {
     "empty rows": "\n;;\n" + SEMICOLONS.replace("\n2", '\n\n ;"";\n2') + ";;\n\x1a",
     "empty columns": 'id,name,note,,\n1,Müller,"a, ""b""\nc",,\n2,bob,,,\n',
     "padded header": PLAIN.replace("id,name,note", " id ,name\xa0,note "),
+    "line break in the header": SEMICOLONS.replace("id;", '"id\n";'),
     "spaces after separators": 'id, name, note\n1, Müller, "a, ""b""\nc"\n2, bob, \n',
 }
 

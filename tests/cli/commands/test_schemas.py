@@ -179,6 +179,7 @@ def test_numbers_keep_their_meaning_and_digits(ottla):
     ottla("produce t -i csv --schema order.avsc --decimal-mark ,", CSV.replace("1.234,50", "1.234"))
     ottla("produce t --encode", '{"order_id": 1, "name": "", "price": 1234567890123456789.25, "paid": true}\n\n')
     assert [record["value"]["price"] for record in decoded(ottla)] == ["1234.00", "1234567890123456789.25"]
+    assert "--decimal-mark" in ottla("produce t -i csv -e", "order_id,name\n1.000,a").err
     assert "no field for the column 'extra'" in ottla("produce t -i csv -e", "extra\n1").err
     assert "--schema FILE" in ottla("produce other -e", "{}").err
 

@@ -119,3 +119,15 @@ def test_cyclic_references_are_refused():
     version = {"subject": "a", "version": 1, "id": 1, **schema.to_json()}
     with scripted_registry({"/subjects/a/versions/1": (200, version)}) as server:
         assert "refers to itself" in str(failure(client(server.url).parse(schema), InvalidSchema))
+
+
+@pytest.mark.parametrize(("listed", "requests"), [("a2 b1", 2), ("a1 a2 b1", 4), ("a2", 5), (None, 4)])
+def test_latest_versions_are_right_whatever_a_registry_can_list(listed, requests):
+    def row(name):
+        return {"subject": name[0], "version": int(name[1]), "id": 1, "schema": '"int"'}
+
+    routes = SUBJECTS | {f"/subjects/{name[0]}/versions/latest": (200, row(name)) for name in ("a2", "b1")}
+    with scripted_registry(routes | ({"/schemas": (200, list(map(row, listed.split())))} if listed else {})) as server:
+        found = asyncio.run(client(server.url).latest_versions())
+    assert [(each.subject, each.version) for each in found] == [("a", 2), ("b", 1)]
+    assert len(server.paths) == requests

@@ -28,7 +28,7 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
 from ottla.client.admin.rules import UnsafeChange
-from ottla.client.registry.client import LATEST, RegistryClient
+from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
@@ -79,15 +79,6 @@ def _run(work: Callable[[RegistryClient], Awaitable[int]]) -> NoReturn:
     run(connected())
 
 
-async def _unless_missing(request: Awaitable[T]) -> T | None:
-    try:
-        return await request
-    except RegistryError as error:
-        if not error.is_not_found:
-            raise
-        return None
-
-
 @click.group()
 def schemas() -> None:
     """Manage Avro, Protobuf and JSON schemas in a schema registry.
@@ -112,7 +103,7 @@ def register(
 
     async def work(registry: RegistryClient) -> int:
         schema = read_schema(file, kind, await resolve_references(registry, references))
-        found = await _unless_missing(registry.lookup(subject, schema, normalize=normalize))
+        found = await unless_missing(registry.lookup(subject, schema, normalize=normalize))
         is_new = found is None
         if found is None:
             await registry.register(subject, schema, normalize=normalize)
@@ -164,17 +155,14 @@ def list_subjects(prefix: str | None, deleted: bool, as_json: bool, bootstrap: s
     """List subjects, or those that start with PREFIX, each with its latest version."""
 
     async def work(registry: RegistryClient) -> int:
-        async def latest(subject: str) -> RegisteredSchema | None:
-            found = await _unless_missing(registry.version(subject))
-            if found is None and (numbers := await _unless_missing(registry.versions(subject, deleted=deleted))):
-                return await registry.version(subject, numbers[-1], deleted=deleted)
-            return found
+        async def last(subject: str) -> RegisteredSchema:
+            return await registry.version(subject, max(await registry.versions(subject, deleted=True)), deleted=True)
 
-        live = await registry.subjects(prefix=prefix)
-        names = await registry.subjects(prefix=prefix, deleted=True) if deleted else live
-        gone = set(names) - set(live)
-        rows = await _in_groups([partial(latest, name) for name in names])
-        _print_versions([(row, row.subject in gone) for row in rows if row], deleted, as_json)
+        rows = [(row, False) for row in await registry.latest_versions(prefix=prefix)]
+        if deleted:
+            gone = set(await registry.subjects(prefix=prefix, deleted=True)) - {row.subject for row, _ in rows}
+            rows += [(row, True) for row in await _in_groups([partial(last, subject) for subject in gone])]
+        _print_versions(sorted(rows, key=lambda row: row[0].subject), deleted, as_json)
         return DONE
 
     _run(work)
@@ -189,7 +177,7 @@ def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None
 
     async def work(registry: RegistryClient) -> int:
         numbers = await registry.versions(subject, deleted=deleted)
-        live = set(await _unless_missing(registry.versions(subject)) or () if deleted else numbers)
+        live = set(await unless_missing(registry.versions(subject)) or () if deleted else numbers)
         rows = await _in_groups([partial(registry.version, subject, number, deleted=deleted) for number in numbers])
         _print_versions([(row, row.version not in live) for row in rows], deleted, as_json)
         return DONE
@@ -287,11 +275,11 @@ def check(
     async def verdict_on(registry: RegistryClient, schema: Schema) -> Verdict:
         if version is not None:
             await registry.version(subject, version)  # registries accept a missing `latest`
-        elif not await _unless_missing(registry.versions(subject)):
+        elif not await unless_missing(registry.versions(subject)):
             warn(f"subject {subject!r} does not exist, so this would be its first version")
             await registry.parse(schema, subject=subject, registered=False)
             return Verdict(True)
-        elif await _unless_missing(registry.lookup(subject, schema, normalize=normalize)):
+        elif await unless_missing(registry.lookup(subject, schema, normalize=normalize)):
             return Verdict(True)  # registering an earlier version again changes nothing
         return await registry.check(subject, schema, version=version, normalize=normalize)
 
@@ -405,7 +393,7 @@ def delete(
             remove: Callable[..., Awaitable[object]] = partial(registry.delete_subject, subject)
             if version is not None:
                 remove = partial(registry.delete_version, subject, numbers[0])
-            await (_unless_missing(remove()) if permanent else remove())  # a soft deletion must come first
+            await (unless_missing(remove()) if permanent else remove())  # a soft deletion must come first
             if permanent:
                 await remove(permanent=True)
         if as_json:

@@ -41,7 +41,8 @@ class Cache(Generic[K, V]):
         if (task := self._loading.get((loop, key))) is None:
             task = self._loading[loop, key] = loop.create_task(fetch())
             task.add_done_callback(partial(self._finish, key))
-        return await asyncio.shield(task)
+        await asyncio.wait([task])  # cancelling one caller leaves the fetch to the others
+        return task.result()
 
     def _finish(self, key: K, task: asyncio.Task[V]) -> None:
         del self._loading[task.get_loop(), key]

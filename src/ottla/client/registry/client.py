@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ottla.schemas.shapes import Shape
 
 LATEST: Final = "latest"
+PAGE_SIZE: Final = 1_000
 
 T = TypeVar("T")
 ReadySchema = tuple[Schema, ParsedSchema]
@@ -118,6 +120,35 @@ class RegistryClient:
             The version with its id and schema.
         """
         return await self._call(RegisteredSchema.from_json, "GET", _versions_path(subject, version), deleted=deleted)
+
+    async def latest_versions(self, *, prefix: str | None = None) -> list[RegisteredSchema]:
+        """Read the latest version of many subjects, with few requests where the registry can list schemas.
+
+        Args:
+            prefix: As for `subjects`.
+
+        Returns:
+            A version for each subject, sorted by subject.
+        """
+
+        def read(rows: Any) -> list[RegisteredSchema]:
+            return list(map(RegisteredSchema.from_json, rows))
+
+        names = await self.subjects(prefix=prefix)
+        found: dict[str, RegisteredSchema] = {}
+        with suppress(RegistryError):  # a failure that matters recurs below
+            while (offset := len(found)) < len(names):
+                paging = {"offset": str(offset), "limit": str(PAGE_SIZE)}
+                page = await self._call(read, "GET", "/schemas", None, subjectPrefix=prefix, latestOnly=True, **paging)
+                found |= {row.subject: row for row in page}
+                if len(found) - offset != len(page):  # the registry ignores a parameter
+                    found.clear()
+                if len(found) <= offset:
+                    break
+        for name in names:
+            if name not in found and (row := await unless_missing(self.version(name))):
+                found[name] = row
+        return [found[name] for name in names if name in found]
 
     async def schema(self, schema_id: int | str, *, subject: str | None = None) -> Schema:
         """Read a schema by the id that a record carries.
@@ -299,20 +330,16 @@ class RegistryClient:
         await self._change("mode", "mode", mode, subject)
 
     async def _setting(self, kind: str, name: str, subject: str | None) -> str:
-        try:
-            return await self._call(_field(name, str), "GET", _setting_path(kind, subject), defaultToGlobal=True)
-        except RegistryError as error:
-            if subject is None or not error.is_not_found:
-                raise
-        return await self._setting(kind, name, None)  # not every registry knows `defaultToGlobal`
+        request = self._call(_field(name, str), "GET", _setting_path(kind, subject), defaultToGlobal=True)
+        if subject is None:
+            return await request
+        return await unless_missing(request) or await self._setting(kind, name, None)  # not all know `defaultToGlobal`
 
     async def _change(self, kind: str, name: str, value: str | None, subject: str | None) -> None:
-        method, body = ("DELETE", None) if value is None else ("PUT", {name: value.upper()})
-        try:
-            await self._call(bool, method, _setting_path(kind, subject), body)
-        except RegistryError as error:
-            if value is not None or not error.is_not_found:
-                raise
+        if value is None:
+            await unless_missing(self._call(bool, "DELETE", _setting_path(kind, subject)))
+        else:
+            await self._call(bool, "PUT", _setting_path(kind, subject), {name: value.upper()})
 
     # ---- deleting
 
@@ -355,6 +382,16 @@ class RegistryClient:
         except (TypeError, ValueError, LookupError, AttributeError, OverflowError) as error:
             problem = f"it lacks {error}" if isinstance(error, KeyError) else error
             raise RegistryError(f"{self.url} sent an unexpected response to {method} {path}: {problem}") from None
+
+
+async def unless_missing(request: Awaitable[T]) -> T | None:
+    """Return a request's result, or None if the registry says that its target does not exist."""
+    try:
+        return await request
+    except RegistryError as error:
+        if not error.is_not_found:
+            raise
+        return None
 
 
 def cached_schema(registry: RegistryClient, schema_id: int | str, context: str | None) -> ReadySchema | None:

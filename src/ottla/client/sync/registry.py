@@ -28,6 +28,7 @@ class RegistryClient(Client[async_client.RegistryClient]):
     subjects = blocking(async_client.RegistryClient.subjects)
     versions = blocking(async_client.RegistryClient.versions)
     version = blocking(async_client.RegistryClient.version)
+    latest_versions = blocking(async_client.RegistryClient.latest_versions)
     schema = blocking(async_client.RegistryClient.schema)
     usages = blocking(async_client.RegistryClient.usages)
     referenced_by = blocking(async_client.RegistryClient.referenced_by)

@@ -14,6 +14,7 @@ from ottla.schemas.json_text import shown
 from ottla.schemas.shapes import Kind
 
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+_ONLY_TEXT: Final[list[Kind]] = [Kind.TEXT, Kind.TEXT | Kind.NULL, Kind(0)]
 _NUMERIC: Final = Kind.INTEGER | Kind.NUMBER | Kind.DECIMAL
 _NAMES: Final = {
     Kind.BOOLEAN: "true or false",
@@ -64,9 +65,11 @@ def _decoder(is_exact: bool) -> json.JSONDecoder:
 
 def convert(text: str, kinds: Kind, numbers: Numbers) -> Any:
     """Return text as a value of one of `kinds`. Raises `ValueError`."""
+    if kinds in _ONLY_TEXT:
+        return text
+    if Kind.TEXT in kinds:
+        return _unless_text(text, kinds, numbers)
     bare = text.strip()
-    if Kind.TEXT in kinds or not kinds:
-        return _unless_text(text, kinds, numbers) if kinds & ~(Kind.TEXT | Kind.NULL) else text
     if Kind.STRUCTURE in kinds and bare.startswith(("{", "[")):
         return load_json(bare, numbers)
     if kinds & _NUMERIC and (number := _number(bare, kinds, numbers)) is not None:
@@ -93,10 +96,12 @@ def _unless_text(text: str, kinds: Kind, numbers: Numbers) -> Any:
 
 
 def _number(text: str, kinds: Kind, numbers: Numbers) -> Any:
+    if Kind.INTEGER in kinds and text.isascii() and text.isdecimal() and len(text) < 20:
+        return int(text)
     plain, mark = text.replace("−", "-"), numbers.decimal_mark
     if mark is None:
         found = _AMBIGUOUS.fullmatch(plain)
-        if found and (found[1] == "," or numbers.separator == ";"):
+        if found and (found[1] == "," or numbers.separator == ";" or not kinds & (Kind.NUMBER | Kind.DECIMAL)):
             raise ValueError(f"{found[1]!r} in {shown(text)} may mark decimals or thousands; set --decimal-mark")
         is_comma = plain.rfind(",") > plain.rfind(".") and plain.count(",") == 1
         mark = "," if is_comma or plain.count(".") > 1 else "."

@@ -16,7 +16,7 @@ from ottla.config.values import INT32_MAX
 SEPARATORS: Final = ",;\t|"
 
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?\1*', re.IGNORECASE)
-_QUOTED: Final = re.compile(r'"[^"]*(?:"|\Z)')
+_QUOTED: Final = re.compile(r'(?<![^,;\t| ])"(?:[^"]++|"")*+(?:"|\Z)')
 _NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?")
 _TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
 
@@ -97,9 +97,9 @@ class _Table:
             index = len(self._pending)
         del self._pending[:index]
         self._number += index
-        if not self._pending:
+        first, newline, _ = _QUOTED.sub('""', "".join(self._pending)).partition("\n")
+        if not newline:
             return False
-        first = _QUOTED.sub('""', "".join(self._pending[:100])).partition("\n")[0]
         self._separator = self._separator or self._guess_separator(first)
         self._is_padded = 0 < first.count(self._separator + " ") == first.count(self._separator)
         return True

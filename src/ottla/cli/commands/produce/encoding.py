@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from functools import lru_cache
+from typing import Any, Final
 
 from ottla.cli.commands.produce.cells import Numbers, convert, load_json
 from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
@@ -15,6 +16,8 @@ from ottla.client.registry.serializers import Encoding, RegistrySerializer
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import SchemaType
 from ottla.schemas.shapes import Kind, Shape
+
+_UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 
 
 class SchemaEncoder:
@@ -55,7 +58,7 @@ class SchemaEncoder:
             name = self._field_of(column)
             if columns.setdefault(name, column) != column:
                 raise ValueError(f"the columns {shown(columns[name])} and {shown(column)} both match the field {name}")
-            field = self._shape.fields.get(name) or Shape(Kind.TEXT, is_optional=True)
+            field = self._shape.fields.get(name) or _UNDECLARED
             is_text = Kind.TEXT in field.kinds or not field.kinds
             try:
                 if text and (is_text or text.strip()):
@@ -81,6 +84,7 @@ class SchemaEncoder:
         return name or column
 
 
+@lru_cache(maxsize=4096)
 def _spelling(name: str) -> str:
     """The header `Order ID` matches the field `order_id` or `orderId`."""
     return "".join(filter(str.isalnum, name)).casefold() or name
