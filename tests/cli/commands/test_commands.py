@@ -247,6 +247,7 @@ def test_every_command_that_connects_is_tried_on_a_dead_port() -> None:
         path
         for path, context in leaf_commands()
         if any(parameter.name == "bootstrap" for parameter in context.command.params)
+        and not path.startswith("schemas ")  # these connect to a registry; see test_schemas.py
     }
     tried = {" ".join(words[: len(path.split())]) for words in UNREACHABLE for path in connecting}
     assert connecting - tried == {"console", "registry"}  # servers, which outlast their cluster

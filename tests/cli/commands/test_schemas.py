@@ -133,6 +133,14 @@ def test_the_registry_comes_from_the_flag_then_properties_then_the_environment(o
     assert "name the cluster's registry" in ottla("schemas list").err
 
 
+def test_an_unreachable_registry_is_exit_code_3_and_one_line(ottla):
+    verbs = ["list", "versions s", "show s", "compatibility", "diff s", "delete s"]
+    verbs += ["check s long.avsc", "register s long.avsc"]
+    for line in (*(f"schemas {verb}" for verb in verbs), "produce t"):
+        code, out, err = ottla(f"{line} -X max.retries=0 --registry 127.0.0.1:{find_free_port()}")
+        assert (code, out, err.count("\n")) == (3, "", 1)
+
+
 def test_without_the_extra_one_line_names_it_and_csv_works(ottla, monkeypatch):
     monkeypatch.setattr(extra, "find_spec", lambda name: None)
     for line in ("schemas list", "produce t --encode", "consume t --decode"):
