@@ -251,3 +251,9 @@ def test_a_source_from_before_topic_ids_is_copied(ottla):
             pair.copy()
         assert values(target) == [b"a", b"b"]
         pair.promote()
+
+
+def test_a_backup_of_nothing_fails(orders):
+    result = orders.run("--topic", "typo*")
+    assert result.code == 1
+    assert "the source has no selected topic" in result.err

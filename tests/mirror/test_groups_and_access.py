@@ -140,3 +140,49 @@ def test_the_permissions_in_the_guide_are_sufficient(guarded):
         restricted.copy()
         restricted.promote()
         assert committed(target, "billing").offset == 1
+
+
+OPEN = AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"}
+
+
+def test_a_copied_acl_that_hides_a_mirror_is_reported(ottla):
+    with EmbeddedBroker(AS_SUPER_USER) as source, EmbeddedBroker(OPEN) as target, sync.Admin(source.address) as admin:
+        pair = Pair(source, target, ottla)
+        source.create_topic("orders", 1)
+        admin.acls.create([ANN])
+        pair.copy()
+        for result in (pair.run(), pair.try_to_promote(), ottla("mirror", "status", "-b", target.address)):
+            assert result.code == 1
+            assert "the target's ACLs hide" in result.err
+
+
+def test_groups_that_the_source_hides_are_not_left_behind_unnoticed(ottla):
+    with EmbeddedBroker(OPEN) as source, EmbeddedBroker() as target, sync.Admin(source.address) as admin:
+        pair = Pair(source, target, ottla)
+        source.create_topic("orders", 1)
+        commit(source, "billing", 0)
+        admin.acls.create([BOB, Acl("User:bob", Operation.ALL, Resource.CLUSTER, CLUSTER_NAME)])
+        assert "listing all needs Describe" in pair.copy("--dry-run").out
+        assert "grant Describe on the source's cluster" in pair.run().err
+        result = pair.try_to_promote("--skip", "acls", "--skip", "quotas")
+        assert result.code == 1
+        assert "the source shows this user no groups" in result.err
+
+
+def test_the_targets_quotas_do_not_limit_copies(orders):
+    orders.source.produce("orders", bytes(500_000))
+    with sync.Admin(orders.target.address) as admin:
+        admin.users.alter_quotas({QuotaEntity("<default>"): {"producer_byte_rate": 1}})
+    with orders.following():
+        orders.wait_until_identical()
+        orders.source.produce("orders", "this would wait for days")
+        orders.wait_until_identical()
+
+
+def test_status_shows_a_missing_permission_until_it_is_granted(orders):
+    fault = orders.source.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED", times=None)
+    with orders.following():
+        wait_until(lambda: any("lacks a permission on the source" in (row["problem"] or "") for row in orders.status()))
+        fault.remove()
+        orders.wait_until_identical()
+        wait_until(lambda: orders.status()[0]["state"] == "copying")

@@ -6,11 +6,18 @@ seen it on the source before.
 
 from __future__ import annotations
 
+from typing import Final
+
 from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
-from ottla.errors import KafkaError, SecurityDisabled, UnsupportedVersion
+from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.model import ACLS, QUOTAS, Selection
 from ottla.mirror.side import Side
+
+PERMISSIONS: Final = {
+    ACLS: "grant Describe on the source's cluster and Alter on the target's",
+    QUOTAS: "grant DescribeConfigs on the source's cluster and AlterConfigs on the target's",
+}
 
 Quotas = dict[QuotaEntity, dict[str, float]]
 
@@ -57,6 +64,8 @@ class AccessCopier:
                 failures.append(
                     f"the source has ACLs, but the target has no authorizer; enable it, or use --skip {ACLS}"
                 )
+            except ClusterAuthorizationFailed:  # Kafka's message names the connection, so it would never repeat
+                failures.append(f"the {name} were not copied: {PERMISSIONS[option]}, or use --skip {option}")
             except KafkaError as error:
                 failures.append(f"the {name} were not copied (--skip {option} leaves them out): {error}")
         return failures

@@ -53,6 +53,7 @@ MARK_INTERVAL_MS: Final = 10_000
 """The least time between two updates of a mark's `complete_ms`, which are metadata changes."""
 MAX_DIVERGED: Final = 2_000
 """The most partitions that a mark lists, since a setting has at most 32,767 bytes."""
+_NO_TOPICS: Final = "the source has no selected topic that this user can see"
 
 
 class Summary(NamedTuple):
@@ -121,6 +122,10 @@ class Copier:
         survey = await take_survey(self._source, self._target, self._selection)
         check_selection(survey, self._selection)
         survey.check_not_promoted()
+        if not (survey.originals or survey.problems or survey.conflicts):
+            if self._stops_at_end:
+                raise MirrorError(_NO_TOPICS)
+            self._messages.warn(f"{_NO_TOPICS}; waiting for one")
         await self._follow(survey, is_first=True)
         try:
             if not self._stops_at_end:
@@ -168,9 +173,13 @@ class Copier:
             await self._source.refresh()
         await self._admit_foreign_ids()
         await self._assign_waiting()
+        self._note_progress()
 
-    def _is_done(self) -> bool:
-        running = [copy for copy in self._copies.values() if copy.stop is None]
+    def _running(self) -> list[PartitionCopy]:
+        return [copy for copy in self._copies.values() if copy.stop is None]
+
+    def _note_progress(self) -> None:
+        running = self._running()
         if not self._has_caught_up and all(copy.goal >= 0 for copy in running):
             total = sum(copy.goal - copy.first_offset for copy in running)
             done = sum(min(max(copy.end, copy.first_offset), copy.goal) - copy.first_offset for copy in running)
@@ -178,7 +187,11 @@ class Copier:
             self._has_caught_up = all(copy.has_reached_goal for copy in running)
             if self._has_caught_up and running and not self._stops_at_end:
                 self._messages.inform("the copy has caught up, and follows the source")
-        is_stuck = not running and bool(self._problems())
+
+    def _is_done(self) -> bool:
+        if not self._has_caught_up:
+            self._note_progress()
+        is_stuck = not self._running() and bool(self._problems())
         return self._is_promoted or is_stuck or (self._stops_at_end and self._has_caught_up)
 
     # ---- topics
@@ -194,6 +207,10 @@ class Copier:
             has_created = await self._create(survey.new)
             if await self._update_marks(is_first=is_first) or has_created:
                 self._survey = await take_survey(self._source, self._target, self._selection)
+            for name in {one.topic.name for one in survey.new} & {one.topic.name for one in self._survey.new}:
+                self._topic_failures.setdefault(
+                    name, f"{name} is not copied: the target's ACLs hide it from this user; grant it access"
+                )
             await self._adopt()
         self._track_partitions()
         for problem in self._problems() if not self._stops_at_end else ():
@@ -324,8 +341,12 @@ class Copier:
         where = "" if side is None else " on the source" if side is self._source else " on the target"
         if isinstance(cause, Stop):
             copy.stop, self._surveyed_at = cause, 0.0  # the survey reports and stores it
-        elif isinstance(cause, TopicAuthorizationFailed | ClusterAuthorizationFailed) and self._stops_at_end:
-            copy.stop = Stop(f"the mirror lacks a permission{where}: {cause}")
+        elif isinstance(cause, TopicAuthorizationFailed | ClusterAuthorizationFailed):
+            copy.denial = f"the mirror lacks a permission{where}: {cause}"
+            if self._stops_at_end:
+                copy.stop = Stop(copy.denial)
+            else:
+                self._messages.warn(f"retrying {copy.pair.key.topic}: {copy.denial}")
         elif isinstance(cause, PolicyViolation) and side is self._target and not copy.is_refused:
             copy.is_refused, self._surveyed_at = True, 0.0  # probably a promotion
         elif isinstance(cause, OffsetOutOfRange) and side is self._target:
@@ -378,8 +399,11 @@ class Copier:
         reports = {}
         for name, mirror in self._survey.copying.items():
             for key, target_id in mirror.partitions.items():
-                stop = self._copies[key].stop if key in self._copies else None
-                if problem := stop.reason if stop else self._survey.problems.get(name, self._topic_failures.get(name)):
+                if (copy := self._copies.get(key)) is None:
+                    problem = self._survey.problems.get(name, self._topic_failures.get(name))
+                else:
+                    problem = copy.denial if copy.stop is None else copy.stop.reason
+                if problem is not None:
                     reports[key] = Copy(target_id, CopiedPartition(problem=problem))
         await self._target.send(reports)
 

@@ -38,6 +38,8 @@ class GroupCopier:
         self._links: dict[str, tuple[CoordinatorLink, CoordinatorLink]] = {}
         self.active: list[str] = []
         """The groups of the last pass that had members on the source."""
+        self.copied: list[str] = []
+        """The groups whose offsets the target had after the last pass."""
 
     async def copy(self, partitions: Mapping[TopicPartition, TopicId], *, is_final: bool = False) -> list[str]:
         """Copy the offsets in these partitions, and describe the failures.
@@ -48,9 +50,15 @@ class GroupCopier:
         if GROUPS in self._selection.skipped or not partitions:
             return []
         listed = await self._source.admin.groups.list_groups()
+        if await self._source.lacks_cluster_describe():
+            if not listed:
+                return [
+                    f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
+                ]
+            self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
         groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
         self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
-        self.active = []
+        self.active, self.copied = [], []
         failures: dict[str, KafkaError] = {}
         for chunk in chunks(groups, GROUPS_AT_ONCE):
             found = await asyncio.gather(*(self._read(one.group_id, partitions, is_final) for one in chunk))
@@ -109,6 +117,7 @@ class GroupCopier:
         except KafkaError as error:
             return error
         else:
+            self.copied += [group_id] if capped else []
             if rewound := [key for key, one in changed.items() if key in current and current[key].offset > one.offset]:
                 self._messages.warn(
                     f"group {group_id} was further on the target than on the source, and now has the source's offsets "

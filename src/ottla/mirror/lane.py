@@ -61,6 +61,7 @@ class PartitionCopy:
         has_reached_goal: Whether the target has confirmed that offset.
         is_in_lane: False while the resume point has to be found.
         is_refused: Whether the target has refused a copy as not allowed.
+        denial: The missing permission that it is waiting for.
         stop: Why it cannot continue.
     """
 
@@ -73,6 +74,7 @@ class PartitionCopy:
     has_reached_goal: bool = False
     is_in_lane: bool = False
     is_refused: bool = False
+    denial: str | None = None
     stop: Stop | None = None
 
 
@@ -166,7 +168,7 @@ class Lane:
                 while not self._cursors:
                     self._has_partitions.clear()
                     await self._has_partitions.wait()
-                shipments = await self._read()
+                shipments = await self._read(writing)
                 should_linger = _is_trickle(shipments)
                 if writing is not None:
                     await writing
@@ -176,12 +178,14 @@ class Lane:
 
     # ---- reading
 
-    async def _read(self) -> _Shipments:
-        """Fetch once, and return what the target must be sent."""
+    async def _read(self, writing: asyncio.Task[None] | None) -> _Shipments:
+        """Fetch once while the previous response is being written, and return what the target must be sent next."""
         cursors, asked_ms = dict(self._cursors), wall_ms()
         shipments: _Shipments = {}
         try:
             fetched = await self._fetch()
+            if writing is not None:
+                await writing  # a partition that stops here keeps all that came before
             for key, row in fetched.partitions.items():
                 if key in cursors and self._is_current(cursors[key]):
                     self._take(cursors[key], row, asked_ms, shipments)
@@ -282,7 +286,7 @@ class Lane:
             elif self._is_current(cursor):
                 copy = cursor.copy
                 copy.end, copy.complete_ms = sent.report.fill_to, max(copy.complete_ms, complete_ms or 0)
-                copy.has_reached_goal = copy.end >= copy.goal
+                copy.has_reached_goal, copy.denial = copy.end >= copy.goal, None
                 self._supervisor.on_copied(len(sent.records or b""))
         shipments.clear()  # frees the response while the lane waits for the next
 

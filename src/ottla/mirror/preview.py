@@ -5,10 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.errors import KafkaError, SecurityDisabled, UnsupportedVersion
-from ottla.mirror.access import read_acls, read_quotas
+from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
+from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.groups import is_share_group
-from ottla.mirror.model import Selection, chunks
+from ottla.mirror.model import ACLS, QUOTAS, Selection, chunks
 from ottla.mirror.producer_ids import check_producers, highest_id
 from ottla.mirror.settings import left_out
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
@@ -97,23 +97,24 @@ async def _count_access(source: Side, target: Side, selection: Selection, omissi
         acls = len(found)
     except SecurityDisabled:
         omissions.append(Omission("ACLs", "all", "the target has no authorizer"))
-    except KafkaError as error:
-        omissions.append(Omission("ACLs", "all", str(error)))
+    except ClusterAuthorizationFailed:
+        omissions.append(Omission("ACLs", "all", PERMISSIONS[ACLS]))
     try:
         quotas = len(await read_quotas(source, selection))
-    except KafkaError as error:
-        omissions.append(Omission("quotas", "all", str(error)))
+    except ClusterAuthorizationFailed:
+        omissions.append(Omission("quotas", "all", PERMISSIONS[QUOTAS]))
     return acls, quotas
 
 
 async def _secrets_and_transactions(source: Side) -> list[Omission]:
     omissions = []
-    try:
-        with suppress(UnsupportedVersion):
+    if await source.lacks_cluster_describe():  # Kafka 4.4 would never respond to the request for users
+        for kind in ("group", "SCRAM user"):
+            omissions.append(Omission(kind, "unknown", "listing all needs Describe on the source's cluster"))
+    else:
+        with suppress(UnsupportedVersion, ClusterAuthorizationFailed):
             for user in await source.admin.users.scram_credentials():
-                omissions.append(Omission("SCRAM user", user, "its secret cannot be read; see `ottla users create`"))
-    except KafkaError as error:
-        omissions.append(Omission("SCRAM user", "all", f"they cannot be listed: {error}"))
+                omissions.append(Omission("SCRAM user", user, "its secret cannot be read; see `ottla users set`"))
     with suppress(KafkaError):
         for one in await source.admin.transactions.list_transactions():
             omissions.append(Omission("transactional id", one.transactional_id, "its producer must restart"))

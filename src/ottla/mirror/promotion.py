@@ -220,6 +220,8 @@ class Promotion:
         except (KafkaError, MirrorError) as error:
             failures, ends = [f"the final group offsets were not copied: {error}"], {}
         self._require_none(failures)
+        names = f" ({some(sorted(groups.copied))})" if groups.copied else ""
+        self._messages.inform(f"groups whose offsets were copied: {len(groups.copied):,}{names}")
         if groups.active:
             self._messages.warn(
                 f"these groups still have members on the source, and will repeat what they read there from now on: "

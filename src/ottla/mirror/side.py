@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.cluster import ClusterSettings
@@ -20,6 +21,7 @@ from ottla.errors import KafkaError, RequestTimedOut, UnsupportedVersion, error_
 from ottla.mirror.model import chunks
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla.protocol.messages.fetch import FetchRequest, FetchResponse, PartitionData
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.protocol.mirror import (
@@ -107,6 +109,16 @@ class Side:
         found = await list_offsets(self.cluster, dict.fromkeys(partitions, timestamp_ms), deadline=deadline)
         return {key: one if isinstance(one, KafkaError) else one.offset for key, one in found.items()}
 
+    async def lacks_cluster_describe(self) -> bool:
+        """Without that permission, ListGroups silently omits the groups that the user may not describe."""
+        request = DescribeClusterRequest(include_cluster_authorized_operations=True)
+        try:
+            response = await self.cluster.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
+        except UnsupportedVersion:  # before Kafka 2.8
+            return False
+        allowed = response.cluster_authorized_operations
+        return allowed >= 0 and not allowed & 1 << Operation.DESCRIBE
+
     # ---- the mirror's extension of Produce
 
     async def next_producer_id(self) -> int | None:
@@ -115,6 +127,10 @@ class Side:
             return (await self._request(MirrorRequest())).next_producer_id
         except NoMirrorSupport:
             return None
+
+    async def count_mirrors(self) -> int:
+        """Return the number of mirrors, including those that this user cannot see."""
+        return (await self._request(MirrorRequest())).mirror_count
 
     async def raise_producer_ids(self, above_id: int) -> None:
         """Make the cluster issue producer ids from a range above that of `above_id`."""

@@ -36,7 +36,13 @@ class PartitionStatus(NamedTuple):
 async def selected_mirrors(target: Side, selection: Selection) -> dict[str, Mirror]:
     """Return the selected mirrors. Raises `MirrorError` for an unsuitable target or a topic that it lacks."""
     await check_target(target)
+    count = await target.count_mirrors()
     topics, mirrors = await read_mirrors(target)
+    if not selection.topics and len(mirrors) < min(count, await target.count_mirrors()):
+        raise MirrorError(
+            f"the target's ACLs hide {count - len(mirrors)} of its {count} mirrors from this user; grant it access, or "
+            "name topics with --topic"
+        )
     if missing := selection.missing_topics(topics):
         raise MirrorError(f"the target has no topic {missing[0]}")
     return {name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)}

@@ -72,11 +72,15 @@ class PartitionState(Struct):
 
 
 class MirrorResponse(Message, versions="0", flexible="0+"):
-    """The error is that of the whole request. Those of partitions are in the Produce response."""
+    """The error is that of the whole request. Those of partitions are in the Produce response.
+
+    `mirror_count` is set for a request without partitions. It includes the mirrors that ACLs hide from the client.
+    """
 
     error_code: int = int16()
     error_message: str | None = string(nullable="0+", default=None)
     next_producer_id: int = int64()
+    mirror_count: int = int32()
     partitions: list[PartitionState] = array(PartitionState)
 
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from ottla.acls import Operation, Resource
 from ottla.broker.broker import Broker
 from ottla.broker.security.quotas import PRODUCE, REQUEST_TIME, ConnectionQuota, QuotaManager
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext, Settled
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
+from ottla.protocol.mirror_tag import find_payload
 
 OVERHEAD_SECONDS: Final = 30e-6
 """An estimate of the time that a request takes outside its handler: socket calls, decoding and encoding."""
@@ -36,6 +38,8 @@ class Throttling(Interceptor):
         return None
 
     def on_response(self, exchange: Exchange, response: Message | None) -> None:
+        if _is_copy(exchange, response):
+            return
         quota = self._quota_for(exchange)
         if exchange.header.api_key == ApiKey.PRODUCE:
             quota.record(PRODUCE, exchange.request_bytes)
@@ -52,3 +56,10 @@ class Throttling(Interceptor):
         if context.quota is None:
             context.quota = ConnectionQuota(self._manager, context.principal)
         return context.quota
+
+
+def _is_copy(exchange: Exchange, response: Message | None) -> bool:
+    """A mirror is exempt, like Kafka's replication. The quotas that it copies would otherwise slow it down."""
+    if response is None or find_payload(response.unknown_tags) is None:
+        return False
+    return exchange.context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER, log=False)
