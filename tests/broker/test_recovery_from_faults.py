@@ -248,3 +248,19 @@ async def test_the_space_for_deleting_topics_survives_a_failed_append(world, cli
     device.capacity_bytes = 0
     await client.delete(topic)
     assert world.machine.process.server.broker.find_topic("t") is None
+
+
+@simulated({"log.dirs": "/data,/more"})
+async def test_a_moved_log_keeps_its_topic_id_when_the_first_sync_of_it_fails(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    await client.append(partition)
+    failures = iter([True])
+    world.machine.disk.sync_fails = lambda path: "-future/partition.metadata" in path and next(failures, False)
+    await client.call("ALTER_REPLICA_LOG_DIRS", dirs=[{"path": "/more", "topics": [{"name": "t", "partitions": [0]}]}])
+    await asyncio.sleep(5)
+    assert not list(failures)
+    await client.append(partition)
+    await asyncio.sleep(5)
+    world.machine.cut_power()
+    assert await world.machine.start() is None
+    assert len(await client.read_all(partition)) == 2

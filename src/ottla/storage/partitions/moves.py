@@ -407,8 +407,9 @@ def _commit_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> N
             raise KafkaStorageError(str(error)) from error
         finally:
             file.close()
-    for name in (PARTITION_METADATA, LEADER_EPOCHS):
-        filesystem.sync_file(f"{move.future.path}/{name}")
+    # Written again, because a sync proves nothing if an earlier attempt's has failed. Lost epochs are rebuilt.
+    filesystem.replace(f"{move.future.path}/{PARTITION_METADATA}", format_partition_metadata(move.topic_id).encode())
+    filesystem.sync_file(f"{move.future.path}/{LEADER_EPOCHS}")
     filesystem.sync_directory(move.future.path)
     filesystem.sync_directory(move.destination.path)
     filesystem.replace(f"{move.future.path}/{COMPLETE_MARKER}", b"")
