@@ -7,7 +7,6 @@ import pytest
 
 from ottla.client.admin.admin import Admin
 from ottla.errors import KafkaError
-from ottla.registry.app import CLIENT_DEFAULTS
 from ottla.registry.errors import ApiError
 from ottla.registry.model import Content, Version
 from ottla.registry.storage import records
@@ -34,7 +33,7 @@ def run(broker, test):
 
     async def main():
         async with AsyncExitStack() as stack:
-            admins = [await stack.enter_async_context(Admin(broker.address, cluster=CLIENT_DEFAULTS)) for _ in range(2)]
+            admins = [await stack.enter_async_context(Admin(broker.address)) for _ in range(2)]
             topics = [HookedTopic(admin) for admin in admins]
             await test(topics[0], *[await stack.enter_async_context(aclosing(Store(topic))) for topic in topics])
 

@@ -89,7 +89,7 @@ def test_stored_rules_and_unknown_fields_are_not_dropped(api, broker):
     api.register("ruled", avro("R", CITY_WITH_DEFAULT))
     assert api.get("/subjects/ruled/versions/2")["ruleSet"] == ruled["ruleSet"]
     api.ok("DELETE", "/subjects/ruled/versions/1")
-    assert '"ts":1700000000000' in stored(broker)[-1]
+    assert any('"deleted":true' in line and '"ts":1700000000000' in line for line in stored(broker))
     assert api.get("/schemas/ids/43") == ruled | {"deleted": True}
 
 
