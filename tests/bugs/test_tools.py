@@ -125,6 +125,7 @@ REMOTE = [
     and any(
         isinstance(parameter, click.Option) and parameter.name == "bootstrap" for parameter in context.command.params
     )
+    and not path.startswith("schemas ")  # these connect to a registry; see tests/cli/commands/test_schemas.py
 ]
 
 

@@ -141,6 +141,12 @@ def test_an_unreachable_registry_is_exit_code_3_and_one_line(ottla):
         assert (code, out, err.count("\n")) == (3, "", 1)
 
 
+def test_a_missing_subject_is_exit_code_1_and_one_line_that_names_it(ottla):
+    for verb in ("versions", "show", "diff", "delete"):
+        code, out, err = ottla(f"schemas {verb} nope")
+        assert (code, out, err.count("\n"), "nope" in err) == (1, "", 1, True)
+
+
 def test_without_the_extra_one_line_names_it_and_csv_works(ottla, monkeypatch):
     monkeypatch.setattr(extra, "find_spec", lambda name: None)
     for line in ("schemas list", "produce t --encode", "consume t --decode"):
