@@ -28,7 +28,7 @@ from ottla.protocol.mirror import PartitionState
 
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
-CHECK_ATTEMPTS: Final = 5
+CHECK_ATTEMPTS: Final = 20
 RETRY_SECONDS: Final = 0.2
 
 
