@@ -96,6 +96,9 @@ WORDS_OF = {
     "perf produce": ("nope", "-n", "1"),
     "perf consume": ("nope",),
     "perf latency": ("nope", "-n", "10"),
+    "mirror run": ("--source", DEAD),
+    "mirror status": ("--topic", "nope"),
+    "mirror promote": ("--topic", "nope"),
 }
 """What a verb needs to be tried; the others need nothing."""
 
@@ -116,12 +119,13 @@ ALWAYS_ANSWERED = {
 }
 """Verbs that ask for nothing by name, or make it."""
 
-NEED_AUTHORIZER = {"acls add", "acls list", "acls delete", "acls explain"}
+NEED_MORE = {"acls add", "acls list", "acls delete", "acls explain", "mirror run"}
+"""These need an authorizer or a second cluster."""
 
 REMOTE = [
     path
     for path, context in leaf_commands()
-    if path != "console"  # a server, which outlasts its cluster
+    if path not in ("console", "registry")  # servers, which outlast their cluster
     and any(
         isinstance(parameter, click.Option) and parameter.name == "bootstrap" for parameter in context.command.params
     )
@@ -143,7 +147,7 @@ def test_no_cluster_is_exit_code_3_and_one_line_that_names_the_address(tool: Too
     assert "Traceback" not in err
 
 
-@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED | NEED_AUTHORIZER])
+@pytest.mark.parametrize("path", [path for path in REMOTE if path not in ALWAYS_ANSWERED | NEED_MORE])
 def test_what_does_not_exist_is_exit_code_1_and_one_line_that_names_it(tool: Tool, path: str) -> None:
     code, out, err = tool(*words_of(path))
 

@@ -239,6 +239,9 @@ UNREACHABLE = [
     ("quotas", "list"),
     ("quotas", "set", "--user", "u", "producer_byte_rate=1"),
     ("quotas", "unset", "--user", "u", "producer_byte_rate"),
+    ("mirror", "run", "--source", DEAD),
+    ("mirror", "status"),
+    ("mirror", "promote"),
 ]
 
 
