@@ -4,6 +4,7 @@ import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Resource
 from ottla.client import sync
+from ottla.client.admin.groups import Groups
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.testing import EmbeddedBroker
@@ -54,6 +55,21 @@ def test_a_promotion_warns_of_consumers_that_remain_on_the_source(orders):
         consumer.subscribe("orders")
         assert consumer.next_batch(60_000)
         assert "still have members on the source" in orders.promote().err
+
+
+def test_a_promotion_copies_a_group_that_the_source_fails_to_list(orders, monkeypatch):
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    commit(orders.source, "billing", 3)
+    list_groups = Groups.list_groups
+
+    async def on_the_target_only(groups):
+        is_source = orders.source.address in map(str, groups._cluster.brokers.values())
+        return [] if is_source else await list_groups(groups)
+
+    monkeypatch.setattr(Groups, "list_groups", on_the_target_only)
+    orders.promote()
+    assert committed(orders.target, "billing").offset == 3
 
 
 def test_offsets_that_cannot_be_copied_fail_a_backup_and_a_promotion(orders):

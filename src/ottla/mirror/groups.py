@@ -9,7 +9,7 @@ from typing import Final
 from ottla.client.admin.groups import DEAD, SHARE, GroupListing
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
-from ottla.errors import GroupIdNotFound, KafkaError, UnknownMemberId
+from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, KafkaError, UnknownMemberId
 from ottla.mirror.model import GROUPS, Messages, Selection, chunks, some
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
@@ -56,6 +56,10 @@ class GroupCopier:
                     f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
                 ]
             self._messages.warn("the source may hide groups from this user, who lacks Describe on the cluster")
+        names = {one.group_id for one in listed}
+        if is_final:  # Kafka omits the groups of a coordinator that is just moving
+            known = await self._target.admin.groups.list_groups()
+            listed += [one._replace(state="") for one in known if one.group_id not in names]
         groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
         self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
         self.active, self.copied = [], []
@@ -64,6 +68,8 @@ class GroupCopier:
             found = await asyncio.gather(*(self._read(one.group_id, partitions, is_final) for one in chunk))
             wanted = {}
             for group, offsets in zip(chunk, found, strict=True):
+                if isinstance(offsets, GroupAuthorizationFailed) and group.group_id not in names:
+                    continue  # one of the target's own
                 if isinstance(offsets, KafkaError):
                     failures[group.group_id] = offsets
                 elif offsets:
