@@ -52,8 +52,15 @@ class Running(ServerProcess):
 
     def resident_mb(self) -> float:
         """Memory in use, in MB."""
+        return self._status_mb("VmRSS")
+
+    def peak_resident_mb(self) -> float:
+        """The most memory in use since the start, in MB."""
+        return self._status_mb("VmHWM")
+
+    def _status_mb(self, field: str) -> float:
         lines = [line for pid in self.family for line in _read(Path(f"/proc/{pid}/status")).splitlines()]
-        return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS")) / 1024
+        return sum(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
 
     def log_tail(self, characters: int = 300) -> str:
         """The end of the server's output."""

@@ -62,6 +62,18 @@ def prepare_loadgen() -> Path:
     return made
 
 
+def prepare_mirrormaker() -> Path:
+    """Download MirrorMaker 2 where it is missing or old; returns the directory of its libraries."""
+    made, source = CACHE / "mirrormaker/complete", TOOLS / "mirrormaker/pom.xml"
+    libraries = made.with_name("lib")
+    if not _is_newer(made, source):
+        shutil.rmtree(libraries, ignore_errors=True)
+        copy = ["dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={libraries}"]
+        _run(["mvn", "-q", "-B", "-f", str(source), *copy], "mirrormaker")
+        made.touch()
+    return libraries
+
+
 def _prepare_floor() -> None:
     made, source = CACHE / "floor", TOOLS / "floor.c"
     if not _is_newer(made, source):
@@ -98,16 +110,16 @@ def _peer_command(data: Path, port: int) -> list[str]:
 
 
 def _prepare_ottla() -> None:
-    if not _ottla_program().exists():
+    if not ottla_program().exists():
         raise Unavailable("ottla: not installed, run `make build`")
 
 
-def _ottla_program() -> Path:
+def ottla_program() -> Path:
     return Path(sys.executable).with_name("ottla")
 
 
 def _ottla_command(data: Path, port: int) -> list[str]:
-    serve = [str(_ottla_program()), "serve", "--data", str(data / "data"), "--listen", f"127.0.0.1:{port}"]
+    serve = [str(ottla_program()), "serve", "--data", str(data / "data"), "--listen", f"127.0.0.1:{port}"]
     return [*serve, "-o", "group.initial.rebalance.delay.ms=0"]  # as in tools/kafka-start
 
 
