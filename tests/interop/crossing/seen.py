@@ -105,8 +105,8 @@ async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int
         metadata = await room.ask(MetadataRequest(topics=None), 12)
         known = {row.name: row for row in metadata.topics if not row.is_internal}
         everything = [(name, one.partition_index) for name, row in known.items() for one in row.partitions]
-        uncommitted = _read_records(address, everything, "read_uncommitted")
-        committed = _read_records(address, everything, "read_committed")
+        uncommitted = read_records(address, everything, "read_uncommitted")
+        committed = read_records(address, everything, "read_committed")
         topics = {}
         for name, row in known.items():
             partitions = {}
@@ -222,7 +222,7 @@ async def _users(room: WireBroker) -> frozenset[tuple[str, int, int]]:
     )
 
 
-def _read_records(
+def read_records(
     address: str, partitions: Sequence[tuple[str, int]], isolation: str
 ) -> dict[tuple[str, int], list[RecordSeen]]:
     """Read every partition to its end, as a consumer that was given all of them."""
