@@ -11,6 +11,7 @@ from ottla.client.admin import NewTopic
 from ottla.errors import GroupIdNotFound
 from tests.client.producer.transaction_conformance import TransactionConformance
 from tests.interop.brokers import OTTLA, KafkaCluster
+from tests.support.polling import until
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -89,6 +90,10 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, addr
         await consumer.commit()
         return found
 
+    async def lists_both_groups(admin):
+        """A new coordinator lists no groups, and reports no error, until it has begun to load them."""
+        return {"classic", "consumer"} <= {group.group_id for group in await admin.groups.list_groups()}
+
     async def write(producer, some):
         for value in some:
             await producer.send_and_wait("failover", value)
@@ -119,10 +124,10 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, addr
                     await producer.begin_transaction()
                     await producer.send_and_wait("failover", values[10])
                     cluster.nodes[VICTIM].kill()
-                    *reads, groups, trimmed, described, _, _, _ = await asyncio.gather(
+                    *reads, _, trimmed, described, _, _, _ = await asyncio.gather(
                         read(classic),
                         read(modern),
-                        admin.groups.list_groups(),
+                        until(lambda: lists_both_groups(admin), "the groups are listed"),
                         admin.delete_records({partition: 1}),
                         ottla(address, "groups", "describe", "classic", "--json"),
                         ottla(address, "produce", "lines", stdin=b"a\nb\n"),
@@ -134,7 +139,6 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, addr
                 finally:
                     following.kill()
             assert reads == [values[10:]] * 2
-            assert {"classic", "consumer"} <= {group.group_id for group in groups}
             assert trimmed == {partition: 1}
             assert json.loads(described)[0]["group"] == "classic"
             assert await ottla(address, "consume", "lines", "--from", "start", "--until", "end") == b"a\nb\n"
