@@ -106,6 +106,12 @@ def test_the_key_comes_from_a_json_field_and_the_value_is_unchanged(load):
     assert load(envelopes, "-i", "json", "--key-field", "id")[1] == [("7", '{"id":7}'), ("7", None)]
 
 
+def test_key_fields_of_the_same_name_keep_their_paths(load):
+    words = ("--key-field", "from.id", "--key-field", "to.id", "--key-field", "to.zone")
+    ((key, _),) = load('{"from": {"id": 1}, "to": {"id": 2, "zone": 3}}', *words)[1]
+    assert key == '{"from.id":1,"to.id":2,"zone":3}'
+
+
 @pytest.mark.parametrize(
     "words", ["--separator ;", "-i csv -D ;", "-i csv --separator ab", "--key-field a --key b", "--decimal-mark ,"]
 )

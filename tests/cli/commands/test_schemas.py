@@ -233,3 +233,12 @@ def test_output_changes_only_on_request_and_survives_an_outage(ottla):
     during_outage = json.loads(result.out)
     assert "cannot reach the schema registry" in during_outage.pop("value_error")
     assert (result.code, during_outage) == (0, plain)
+
+
+@pytest.mark.parametrize(("kind", "other"), [("string", "null"), ("long", 5)])
+def test_null_stays_null_in_a_schema_of_one_optional_value(ottla, kind, other):
+    Path("optional.avsc").write_text(json.dumps(["null", kind]))
+    ottla("produce t --schema optional.avsc", f"null\n{json.dumps(other)}")
+    ottla("produce t -i csv --null - --encode", "value\n-")
+    ottla("produce t -i json --encode", ottla("consume t -u end --decode --json").out)
+    assert [record["value"] for record in decoded(ottla)] == [None, other, None] * 2

@@ -41,7 +41,8 @@ class SchemaEncoder:
     def from_text(self, text: str) -> bytes:
         """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
-        return self.from_cell(text, ",") if self.is_scalar and not is_quoted else self.from_json(text)
+        is_null = text == "null" and Kind.NULL in self._shape.kinds
+        return self.from_cell(text, ",") if self.is_scalar and not (is_quoted or is_null) else self.from_json(text)
 
     def from_cell(self, text: str, separator: str) -> bytes:
         """Encode one cell as the whole key or value."""
@@ -50,7 +51,10 @@ class SchemaEncoder:
     def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
         """Encode a record whose fields are the cells. None is null."""
         if self.is_scalar and len(cells) == 1:
-            return self.from_cell(next(iter(cells.values())) or "", separator)
+            (cell,) = cells.values()
+            if not cell and Kind.NULL in self._shape.kinds:
+                return self._encoding(None)
+            return self.from_cell(cell or "", separator)
         numbers = self._numbers._replace(separator=separator)
         record: dict[str, Any] = {}
         columns: dict[str, str] = {}

@@ -81,7 +81,11 @@ class Conversion:
                 raise ValueError("a null value has no field to take the key from")
             return record.key if self.key_encoder is None else _encode("key", self.key_encoder, record.key)
         document = parse_exactly(record.value)
-        chosen = tuple((path.rpartition(".")[2], _field(document, path)) for path in self.key_fields)
+        names = [path.rpartition(".")[2] for path in self.key_fields]
+        chosen = tuple(
+            (name if names.count(name) == 1 else path, _field(document, path))
+            for name, path in zip(names, self.key_fields, strict=True)
+        )
         first = chosen[0][1]
         if len(chosen) == 1 and first is None:
             return None
