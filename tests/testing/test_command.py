@@ -9,7 +9,9 @@ import sys
 
 import pytest
 
+from ottla.cli.common.client_config import _temporary_login
 from ottla.cli.registry import run_command
+from ottla.client.properties import ClientProperties
 from ottla.testing.cluster import broker_in_thread
 from tests.support.pages import OTTLA
 
@@ -39,6 +41,15 @@ def test_commands_use_the_credentials_only_for_the_temporary_broker(capfd):
         script = f"{shlex.join(OTTLA)} topics list && {shlex.join(OTTLA)} topics list -b {other.address}"
         assert run_command(["run", "--secure", "-t", "orders", "sh", "-c", script]) == 0
     assert "orders" in capfd.readouterr().out
+
+
+def test_the_credentials_apply_to_any_nodes_of_the_temporary_cluster(tmp_path, monkeypatch):
+    file = tmp_path / "client.properties"
+    file.write_text("bootstrap.servers=127.0.0.1:1,127.0.0.1:2,127.0.0.1:3\nsecurity.protocol=SASL_SSL\n")
+    monkeypatch.setenv("OTTLA_JAVA_CONFIG", str(file))
+    own = ["127.0.0.1:2", "localhost:3, SASL_SSL://127.0.0.1:1"]
+    others = ["127.0.0.1:4", "127.0.0.1:1,127.0.0.1:4", "127.0.0.1:4,SSL://127.0.0.1:1", None]
+    assert [each for each in own + others if _temporary_login(ClientProperties({"bootstrap.servers": each}))] == own
 
 
 @pytest.mark.parametrize(

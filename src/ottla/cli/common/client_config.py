@@ -17,6 +17,7 @@ from click.core import ParameterSource
 
 from ottla.cli.common.log_format import LogLines
 from ottla.cli.common.output import describe_os_error, warn
+from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties, canonical_name, similar_property
 from ottla.config.properties import read_properties, syntax_warnings
@@ -46,17 +47,24 @@ def load_properties(profile: str | None, files: Sequence[str], overrides: Mappin
 
 
 def _temporary_login(given: ClientProperties) -> dict[str, str]:
-    """Return the credentials of `ottla run --secure`, but only for a command that connects to its broker."""
+    """Return the credentials of `ottla run --secure`, but only for a command that connects to its brokers."""
     try:
         login = read_properties(os.environ["OTTLA_JAVA_CONFIG"])
     except (KeyError, OSError):
         return {}
-    addresses = (login.pop("bootstrap.servers", ""), given.bootstrap or "")
-    if len({address.rpartition("://")[2].replace("localhost", "127.0.0.1") for address in addresses}) > 1:
+    nodes, wanted = _addresses(login.pop("bootstrap.servers", "")), _addresses(given.bootstrap or "")
+    if not (wanted and wanted <= nodes):
         return {}
     if given.get("sasl.username"):
         login.pop("sasl.jaas.config", None)
     return login
+
+
+def _addresses(bootstrap: str) -> set[tuple[str, int]]:
+    try:
+        return {("127.0.0.1" if host == "localhost" else host, port) for host, port in parse_bootstrap(bootstrap)}
+    except ValueError:
+        return set()
 
 
 def client_properties(**flags: str) -> ClientProperties:
