@@ -59,6 +59,8 @@ def parse_bootstrap(bootstrap: str | Iterable[str]) -> list[tuple[str, int]]:
         ValueError: There is no address, or one is invalid.
     """
     entries = bootstrap.split(",") if isinstance(bootstrap, str) else list(bootstrap)
+    if any("@" in entry for entry in entries):  # before any is quoted, since a password may contain commas
+        raise ValueError("an address cannot contain a login; use HOST:PORT, sasl.username and sasl.password")
     addresses = [_parse_address(entry.strip()) for entry in entries if entry.strip()]
     if not addresses:
         raise ValueError("no bootstrap address given; HOST:PORT is expected")
