@@ -134,7 +134,7 @@ def run_command(words: Sequence[str]) -> int:
     except BrokenPipeError:
         raise
     except (click.ClickException, OSError, ValueError) as error:
-        return _report_error(error)
+        return _report_error(error, words)
     return 0
 
 
@@ -148,7 +148,7 @@ def _group_without_verb(words: Sequence[str]) -> click.Context | None:
     return context if context.command.no_args_is_help else None
 
 
-def _report_error(error: click.ClickException | OSError | ValueError) -> int:
+def _report_error(error: click.ClickException | OSError | ValueError, words: Sequence[str]) -> int:
     from ottla.cli.common.output import FAILED, describe_invalid, describe_os_error, say_error
 
     if isinstance(error, OSError):
@@ -157,13 +157,16 @@ def _report_error(error: click.ClickException | OSError | ValueError) -> int:
     if isinstance(error, ValueError):
         say_error(describe_invalid(error))
         return click.UsageError.exit_code
-    say_error(_one_line(error))
+    say_error(_one_line(error, words))
     return error.exit_code
 
 
-def _one_line(error: click.ClickException) -> str:
-    text = " ".join(error.format_message().split()).rstrip(".")
+def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
+    from ottla.config.redaction import hide_stray_secrets
+
     context = error.ctx if isinstance(error, click.UsageError) else None
+    options = [] if context is None else [parameter.name or "" for parameter in context.command.params]
+    text = " ".join(hide_stray_secrets(error.format_message(), words, options).split()).rstrip(".")
     if context is None:
         return text
     return f"{text[:1].lower()}{text[1:]}; see: {context.command_path} --help"

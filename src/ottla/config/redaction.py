@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from itertools import pairwise
 from typing import Final
 
 STRAY_LINE: Final = (
     "a line that may be a password or base64 is not a setting; end each line of a multi-line value with a backslash"
 )
+_SECRET_NAME: Final = r"(?i)password|secret|jaas\.config|user\.info|auth\.token"
 _PRIVATE_KEY: Final = (
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)"
     # Without those lines: the base64 of a DER key or store, or of a whole PEM file as in a Kubernetes secret.
@@ -31,3 +34,14 @@ def without_value(item: str) -> str:
     """Return the part of a malformed `key=value` argument that is safe to quote."""
     key = re.split(r"[\s:=]", item.strip(), maxsplit=1)[0]
     return "..." if may_be_secret(key) else key if key == item else f"{key}..."
+
+
+def hide_stray_secrets(message: str, words: Sequence[str], parameters: Sequence[str]) -> str:
+    """Remove from a usage error the `words` that may be a misplaced secret. `parameters` names the command's own."""
+    for before, word in pairwise(word for word in words if word != "="):
+        name, _, value = before.partition("=")
+        if "." in name and re.search(_SECRET_NAME, name) and not value.strip():
+            message = message.replace(repr(word), "(hidden)")
+    if any(re.search(_SECRET_NAME, text) for text in (*words, *parameters)):
+        message = re.sub(r"(?s)(unexpected extra arguments?) \(.*", r"\1 (hidden, in case it is a password)", message)
+    return message

@@ -4,7 +4,9 @@ import json
 
 import pytest
 
+from ottla.client.metadata import parse_bootstrap
 from ottla.client.profiles import profile_path
+from ottla.client.properties import ClientProperties
 from tests.cli.harness import DEAD
 from tests.support.process import command, refused
 
@@ -67,3 +69,30 @@ def test_serve_refuses_utf16(tmp_path):
     file.write_text("log.retention.ms=-1\n", encoding="utf-16")
     code, err = refused([*command(tmp_path / "data"), str(file)])
     assert (code, str(file) in err, "save it as UTF-8" in err) == (2, True, True)
+
+
+@pytest.mark.parametrize("address", ["ann:hunter2@host", "SASL_SSL://ann:hunter2@host:9092", "ann:hunter2,x@host"])
+def test_an_address_with_a_login_is_refused_without_quoting_it(address):
+    for parse in (parse_bootstrap, lambda text: ClientProperties({"bootstrap.servers": text})):
+        with pytest.raises(ValueError, match="cannot contain a login") as raised:
+            parse(address)
+        assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "users set alice hunter2",
+        "topics list -X sasl.password hunter2",
+        "topics list -X sasl.password=my hunter2 too",
+        "produce t -X sasl.password hunter2",
+        "produce t -X basic.auth.user.info= ann:hunter2",
+    ],
+)
+def test_a_usage_error_hides_a_stray_password(ottla, line):
+    result = ottla(*line.split())
+    assert (result.code, "hidden" in result.err, "hunter2" in result.err) == (2, True, False)
+
+
+def test_other_stray_arguments_are_quoted(ottla):
+    assert "(orders)" in ottla("ping", "orders").err
