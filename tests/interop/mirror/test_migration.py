@@ -36,8 +36,12 @@ VICTIM = 3
 ORDERS = ([VICTIM, 1, 2], [1, 2, VICTIM], [2, VICTIM, 1])
 """The replicas of the topic under load."""
 TOPICS = ("archive", "compacted", "late", "orders", "trimmed")
-GROUPS = {"kafka-clients": "read_uncommitted", "confluent-kafka": "read_committed"}
-"""Each group is named after its library, and has that library's default isolation level."""
+GROUPS = {
+    "kafka-clients": "read_uncommitted",
+    "confluent-kafka": "read_committed",
+    "confluent-kafka:consumer": "read_committed",
+}
+"""Each group is named after its library and protocol, and has that library's default isolation level."""
 BOTH_SIDES = (*map("=".join, AS_SUPER_USER.items()), "group.min.session.timeout.ms=500", "log.cleaner.backoff.ms=200")
 SOURCE = (*BOTH_SIDES, f"log.retention.ms={30 * DAY_MS}", "message.max.bytes=3000000")
 ACLS = {
