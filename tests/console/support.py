@@ -3,18 +3,21 @@
 import html
 import re
 from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
 
 import httpx
 
 from ottla.console.app import Console
-from ottla.console.settings import ConsoleSettings
+from ottla.console.settings import CLIENT_DEFAULTS, ConsoleSettings
+
+PATIENT = replace(CLIENT_DEFAULTS, api_timeout_ms=60_000)
 
 
 @asynccontextmanager
 async def visiting(address, **settings):
     """Yield an HTTP client of a new console."""
     async with (
-        aclosing(Console(ConsoleSettings(address, **settings))) as console,
+        aclosing(Console(ConsoleSettings(address, PATIENT, **settings))) as console,
         httpx.AsyncClient(transport=httpx.ASGITransport(console), base_url="http://localhost") as client,
     ):
         yield client

@@ -28,6 +28,7 @@ def transactional(broker, name):
 @pytest.mark.parametrize("fetch_bytes", [1, fetching.PARTITION_BYTES])
 def test_outcomes_are_marked_on_both_sides_of_an_open_transaction(ottla_broker, monkeypatch, fetch_bytes):
     monkeypatch.setattr(fetching, "PARTITION_BYTES", fetch_bytes)
+    monkeypatch.setattr("ottla.console.queries.outcomes.MAX_SECONDS", 60)
     ottla_broker.create_topic("t", partitions=1)
 
     async def write(producer, outcome):

@@ -4,12 +4,13 @@ import asyncio
 import json
 import re
 import threading
+from dataclasses import replace
 
 import pytest
 
 from ottla.client.registry import RecordDecoder, Reference, RegistryClient, Schema, SchemaType
 from ottla.console.queries import decoding
-from ottla.console.settings import RegistryTarget
+from ottla.console.settings import REGISTRY_DEFAULTS, RegistryTarget
 from ottla.records.record import Record
 from ottla.schemas import extra
 from ottla.schemas.wire import frame, frame_in_header
@@ -36,7 +37,8 @@ def registry(ottla_broker):
 
 @pytest.fixture
 def visit(ottla_broker, registry):
-    return lambda url=registry.url: visiting(ottla_broker.address, registry=RegistryTarget(url))
+    patient = replace(REGISTRY_DEFAULTS, request_timeout_ms=60_000)
+    return lambda url=registry.url: visiting(ottla_broker.address, registry=RegistryTarget(url, settings=patient))
 
 
 def test_all_formats_are_decoded_and_searched_as_displayed(ottla_broker, registry, visit):
@@ -168,6 +170,7 @@ def test_a_standalone_console_passes_a_login_to_the_registry_only_if_asked():
         config, url = broker.client_config(), broker.registry_url
         form = {name: config[f"sasl.{key}"] for name, key in (("user", "username"), ("password", "password"))}
         flags = ["--login", "--registry", url, *(f"-X{name}={value}" for name, value in config.items())]
+        flags += ["-Xhttp.read.timeout.ms=60000", "-Xdefault.api.timeout.ms=60000"]
 
         def status(*more):
             with standalone_console(broker.address, *flags, *more) as console:

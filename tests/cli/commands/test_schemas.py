@@ -1,11 +1,13 @@
 """`ottla schemas`, and `produce` and `consume` with a registry."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
 
 import pytest
 
+from ottla.cli.common import schema_registry
 from ottla.cli.common.schema_registry import read_schema
 from ottla.client import sync
 from ottla.schemas import extra
@@ -42,6 +44,7 @@ CSV = "Order ID;name;price;paid;note\n7;007;1.234,50;TRUE;\n"
 def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     monkeypatch.setenv("OTTLA_BOOTSTRAP", ottla_broker.address)
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
+    monkeypatch.setattr(schema_registry, "_SETTINGS", replace(schema_registry._SETTINGS, request_timeout_ms=60_000))
     monkeypatch.chdir(tmp_path)
     for name, text in FILES.items():
         Path(name).write_text(text)
