@@ -68,6 +68,19 @@ def test_all_formats_are_decoded_and_searched_as_displayed(ottla_broker, registr
     asyncio.run(check())
 
 
+def test_decoded_json_keeps_its_digits(ottla_broker, registry, visit):
+    async def check():
+        schema_id = await registry.register("t-value", Schema('{"type": "object"}', SchemaType.JSON))
+        ottla_broker.produce("t", frame(schema_id, b'{"n":1234567890123456.789}'))
+        async with visit() as client:
+            assert await values(client, "/topics/t", where="n = 1234567890123456.789") == [
+                '{"n": 1234567890123456.789}'
+            ]
+            assert "1234567890123456.789" in (await client.get("/topics/t/records/0/0")).text
+
+    asyncio.run(check())
+
+
 def test_an_undecodable_record_is_raw_with_the_reason(ottla_broker, registry, visit):
     async def check():
         ottla_broker.produce("t", frame(await registry.register("t-value", avro(NAME)), b"\x7f"))

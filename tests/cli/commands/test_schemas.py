@@ -245,3 +245,11 @@ def test_null_stays_null_in_a_schema_of_one_optional_value(ottla, kind, other):
     ottla("produce t -i csv --null - --encode", "value\n-")
     ottla("produce t -i json --encode", ottla("consume t -u end --decode --json").out)
     assert [record["value"] for record in decoded(ottla)] == [None, other, None] * 2
+
+
+def test_decoded_json_keeps_its_digits(ottla, ottla_broker):
+    ottla("schemas register t-value order.json")
+    ottla_broker.produce("t", b'\0\0\0\0\x01{"price": 1234567890123456.789,\n "name": "\\u00fc, \\"a\\" \\ud800"}')
+    shown = r'{"price":1234567890123456.789,"name":"ü, \"a\" \ud800"}'
+    assert ottla("consume t -u end --decode").out == shown + "\n"
+    assert f'"value":{shown},' in ottla("consume t -u end --decode --json").out

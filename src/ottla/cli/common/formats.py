@@ -29,11 +29,15 @@ Decoder = Callable[[TopicPartition, Sequence[Record]], Awaitable[Sequence[Record
 """Replaces keys and values with `Explained` ones before a writer gets them."""
 
 _ESCAPES: Final = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _Part = Callable[[TopicPartition, Record], bytes]
 
 
 class Explained(bytes):
-    """What is printed for a decoded key or value, with the size of the stored bytes and its fields in JSON output."""
+    """What is printed for a decoded key or value, with the size of the stored bytes and its fields in JSON output.
+
+    A field of type `bytes` is already JSON.
+    """
 
     size: int
     fields: Mapping[str, object]
@@ -99,9 +103,15 @@ def record_json(partition: TopicPartition, record: Record) -> bytes:
         **json_field("value", record.value),
         "headers": [{"name": name, **json_field("value", value)} for name, value in record.headers],
     }
-    return escape_json(json.dumps(fields, ensure_ascii=False, separators=(",", ":"))).encode(
-        "utf-8", "backslashreplace"
-    )
+    if isinstance(record.key, Explained) or isinstance(record.value, Explained):
+        text = "{" + ",".join([f'"{name}":{_as_json(field)}' for name, field in fields.items()]) + "}"
+    else:
+        text = _as_json(fields)
+    return escape_json(text).encode("utf-8", "backslashreplace")
+
+
+def _as_json(value: object) -> str:
+    return value.decode() if isinstance(value, bytes) else _ENCODER.encode(value)
 
 
 def json_field(name: str, data: bytes | None) -> Mapping[str, object]:

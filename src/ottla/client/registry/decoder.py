@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
@@ -16,6 +18,8 @@ from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType
 from ottla.schemas.wire import unframe
 
 NO_SCHEMA_ID: Final = "it has no schema id"
+
+_STRING_OR_LAYOUT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[,:]|\s+')
 
 
 class Decoded(NamedTuple):
@@ -51,6 +55,26 @@ def named_schema(
     if framed is None or not (framed.guid or 0 < (framed.id or 0) <= INT32_MAX):  # such as a small 64-bit number
         return None
     return framed.guid or framed.id or 0, framed.payload
+
+
+def json_text(
+    decoded: Decoded, data: bytes, headers: Iterable[tuple[str, bytes | None]], *, is_key: bool, space: str = ""
+) -> bytes:
+    """Print the value of `data` as one line of JSON, with `space` after commas and colons.
+
+    Stored JSON is only laid out again, because its numbers may have more digits than a float.
+    """
+
+    def rewrite(found: re.Match[str]) -> str:
+        if found[0][0] != '"':
+            return "" if found[0].isspace() else found[0] + space
+        return json.dumps(json.loads(found[0]), ensure_ascii=False) if "\\" in found[0] else found[0]
+
+    if decoded.schema_type is SchemaType.JSON and (named := named_schema(data, headers, is_key)):
+        text = _STRING_OR_LAYOUT.sub(rewrite, str(named[1], "utf-8-sig"))
+    else:
+        text = json.dumps(decoded.value, ensure_ascii=False, separators=("," + space, ":" + space))
+    return text.encode("utf-8", "backslashreplace")
 
 
 @checked_arguments

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ottla.client.registry.client import RegistryClient
-from ottla.client.registry.decoder import Decoded, RecordDecoder, named_schema
+from ottla.client.registry.decoder import Decoded, RecordDecoder, json_text, named_schema
 from ottla.console.formats import Part, size
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment, ConsumerProtocolSubscription
@@ -94,7 +94,7 @@ class _RegistryDecoder(Decoder):
     async def _decode(self, data: bytes, headers: Headers, is_key: bool) -> Part:
         result = await self._decoder.decode(data, headers, is_key=is_key)
         if isinstance(result, Decoded):
-            return Part(_as_json(result.value), data, result.schema_id)
+            return Part(json_text(result, data, headers, is_key=is_key, space=" "), data, result.schema_id)
         return self._raw(data, result.reason, result.schema_id)
 
 

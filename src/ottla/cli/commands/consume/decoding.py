@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Sequence
 from typing import Final
 
 from ottla.cli.common.formats import Explained, json_field
 from ottla.cli.common.output import warn
 from ottla.client.registry.client import RegistryClient
-from ottla.client.registry.decoder import Decoded, RecordDecoder
+from ottla.client.registry.decoder import Decoded, RecordDecoder, json_text
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 
@@ -40,10 +39,9 @@ class BatchDecoder:
             return None
         result = await self._decoder.decode(data, record.headers, is_key=name == "key")
         if isinstance(result, Decoded):
-            text = json.dumps(result.value, ensure_ascii=False, separators=(",", ":"))
+            text = json_text(result, data, record.headers, is_key=name == "key")
             schema = {"id": result.schema_id, "type": result.schema_type.value}
-            fields = {name: result.value, f"{name}_schema": schema}
-            return Explained(text.encode("utf-8", "backslashreplace"), len(data), fields)
+            return Explained(text, len(data), {name: text, f"{name}_schema": schema})
         if name == "key" and result.is_plain:  # usual beside an encoded value
             return data
         self._failures += 1
