@@ -64,7 +64,7 @@ def test_an_unclean_election_stops_a_running_and_a_restarted_copier(kafka, tmp_p
     follow(running, targets[0], topic, 10)
     restarted.call("run", "--topic", topic, "--until", "end")
 
-    # The new history is longer when the copier sees it, so only the leader epoch reveals it.
+    # The new history is longer when the copier sees it, so the end offset does not reveal it.
     with running.paused(), Admin(address) as admin:
         kafka.nodes[2].stop()
         kafka.nodes[3].start()
