@@ -173,6 +173,11 @@ def test_internal_topics_are_changed_only_by_force(ottla):
         "topics alter __consumer_offsets -u cleanup.policy",
         "configs set topic __consumer_offsets cleanup.policy=compact,delete",
         "topics delete __consumer_offsets",
+        "topics create _schemas",
+        "topics grow _schemas 7",
+        "topics alter _schemas -c cleanup.policy=delete",
+        "configs set topic _schemas cleanup.policy=compact,delete",
+        "topics delete _schemas",
     ):
         assert "internal topic" in ottla(line, 2)
         ottla(f"{line} --force")

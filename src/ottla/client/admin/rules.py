@@ -31,6 +31,7 @@ _INTERNAL_STATE: Final = {
     OFFSETS_TOPIC: "committed offsets",
     TRANSACTION_TOPIC: "the state of transactions",
     SHARE_GROUP_STATE_TOPIC: "the state of share groups",
+    "_schemas": "the registry's schemas, which records need to be decoded",
 }
 
 
