@@ -3,6 +3,7 @@
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -171,6 +172,27 @@ def test_contexts_have_their_own_ids_and_settings(api):
     assert api.register(":.x:s", FIRST) == 3
 
 
+def test_a_reference_is_found_without_its_context_unless_that_is_ambiguous(api):
+    def fill(context):
+        api.register(f"{context}other", OTHER)
+        assert api.error("GET", "/subjects/other/versions/2") == 40401
+        api.register(f"{context}s", referring("R", "Other", "other"))
+
+    fill(":.x:")
+    (reference,) = api.get("/schemas/ids/2?subject=s")["references"]
+    assert api.get("/subjects/{subject}/versions/{version}".format(**reference))["subject"] == ":.x:other"
+    for path in ("/subjects/s/versions/1", "/subjects/other/versions/latest", "/contexts/.y/subjects/other/versions/1"):
+        assert api.error("GET", path) == 40401
+    fill(":.y:")
+    assert api.error("GET", "/subjects/other/versions/1") == 40401
+
+
+def test_a_name_with_several_contexts_cannot_change_another_subject(api):
+    for name in (":.::.::.x:s-value", ":.::.::.:", ":.::.x"):
+        assert api.error("PUT", f"/config/{name}", {"compatibility": "NONE"}) == 42208
+        assert api.error("PUT", f"/mode/{name}", {"mode": "READONLY"}) == 42208
+
+
 def test_read_only_modes_refuse_every_change(api):
     api.register("s", FIRST)
     api.set_mode("", "READONLY")
@@ -288,7 +310,24 @@ def test_browsers_on_other_sites_are_refused(api):
     assert api.get("/subjects/s/versions") == [1]
 
 
-def test_a_slow_check_stalls_nobody_and_is_repeated_if_the_subject_changes(monkeypatch):
+@pytest.fixture
+def local_api():
+    """A registry in this process, which sees what a test patches."""
+    service = BrokerService(Options())
+    service.start({})
+    with closing(service):
+        yield Api(service.registry_url())
+
+
+def test_a_failure_to_run_protoc_is_a_server_error_with_its_cause(local_api, monkeypatch, tmp_path):
+    body = protobuf("p", "int32 uncompiled = 1;")
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+        assert local_api.error("POST", "/subjects/s/versions", body, saying="cannot run protoc: [Errno 2]") == 500
+    assert local_api.register("s", body) == 1
+
+
+def test_a_slow_check_stalls_nobody_and_is_repeated_if_the_subject_changes(local_api, monkeypatch):
     started, released, check = threading.Event(), threading.Event(), analysis.check
 
     def slow_once(*arguments, **options):
@@ -298,11 +337,9 @@ def test_a_slow_check_stalls_nobody_and_is_repeated_if_the_subject_changes(monke
         return check(*arguments, **options)
 
     monkeypatch.setattr(analysis, "check", slow_once)
-    service = BrokerService(Options())
-    service.start({})
+    api = local_api
     with ThreadPoolExecutor(1) as pool:
         try:
-            api = Api(service.registry_url())
             api.register("s", FIRST)
             retyped = avro("R", WEIGHT, {"name": "city", "type": "int", "default": 0})
             slow = pool.submit(api.error, "POST", "/subjects/s/versions", retyped, saying="version 2")
@@ -312,4 +349,3 @@ def test_a_slow_check_stalls_nobody_and_is_repeated_if_the_subject_changes(monke
             assert slow.result() == 409
         finally:
             released.set()
-            service.close()

@@ -97,6 +97,17 @@ def test_a_writer_without_compare_and_set_is_reported(broker):
     run(broker, test)
 
 
+def test_a_topic_that_grew_takes_no_change(broker):
+    async def test(topic, ours, rival):
+        await add(ours, "first")
+        async with Admin(broker.address) as admin:
+            await admin.grow_topic("_schemas", 2)
+        with pytest.raises(ApiError, match="2 partitions"):
+            await add(ours, "second")
+
+    run(broker, test)
+
+
 def test_a_store_that_missed_a_tombstone_loads_again(broker):
     async def test(topic, ours, rival):
         await add(ours, "purged")

@@ -4,13 +4,20 @@ Each line of the fixtures is a key and, after a tab, its value. written.txt is w
 readable. confluent.txt is composed in Confluent's format, with what an old topic may contain.
 """
 
+import asyncio
+import json
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
 
+from ottla.client.admin.admin import Admin as AsyncAdmin
+from ottla.client.admin.configs import ConfigResource
 from ottla.client.sync import Admin
+from ottla.registry.app import Registry
+from ottla.registry.storage.kafka_topic import KafkaTopic
 from tests.registry.topics import compact
-from tests.support.polling import wait_until
+from tests.support.polling import until, wait_until
 from tests.support.registry import CITY, CITY_WITH_DEFAULT, WEIGHT, avro, json_schema, protobuf
 
 GOLDEN = Path(__file__).parents[1] / "golden/registry"
@@ -82,6 +89,31 @@ def test_a_stored_schema_that_does_not_compile_is_still_served(api, broker):
         api.register(subject, body)
 
 
+@pytest.mark.parametrize(
+    ("lax", "following"),
+    [
+        (avro("R", CITY | {"default": None}), avro("R", CITY_WITH_DEFAULT)),
+        (json_schema("R", {"a": "string"}, required=True), json_schema("R", {"a": "string"})),
+    ],
+    ids=["Avro", "JSON"],
+)
+@pytest.mark.parametrize("is_imported", [False, True], ids=["taken over", "imported"])
+def test_a_schema_that_only_another_registry_accepts_stays_usable(api, broker, lax, following, is_imported):
+    if is_imported:
+        api.set_mode("s", "IMPORT")
+        api.register("s", lax | {"id": 7})
+        api.set_mode("s", "READWRITE")
+    else:
+        broker.create_topic("_schemas", configs=COMPACTED)
+        key = '{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}'
+        broker.produce("_schemas", json.dumps(lax | {"id": 7}), key=key)
+    respelled = lax | {"schema": json.dumps(json.loads(lax["schema"]), indent=1)}
+    assert api.register("s", respelled) == api.ok("POST", "/subjects/s", respelled)["id"] == 7
+    assert api.register("s", following) == 8
+    api.register("other", following)
+    assert api.error("POST", "/subjects/other/versions", lax) == 42201
+
+
 def test_stored_rules_and_unknown_fields_are_not_dropped(api, broker):
     load(broker, "confluent.txt")
     ruled = api.get("/schemas/guids/00000000-0000-0000-0000-00000000002b")
@@ -120,6 +152,19 @@ def test_a_topic_that_could_lose_schemas_is_refused(api, broker, partitions, pol
     with Admin(broker.address) as admin:
         admin.delete_topic("_schemas")
     assert api.register("s", avro("R")) == 1
+
+
+def test_a_harmful_change_of_the_topic_is_logged_without_a_request(api, broker, caplog):
+    async def test():
+        async with AsyncAdmin(broker.address) as admin, aclosing(Registry(KafkaTopic(admin))) as registry:
+            await registry.store.catch_up()
+            await admin.alter_configs({ConfigResource.topic("_schemas"): {"cleanup.policy": "delete"}})
+            following = asyncio.create_task(registry.follow())
+            await until(lambda: "cleanup.policy=delete" in caplog.text)
+            following.cancel()
+
+    api.register("s", avro("R"))
+    asyncio.run(test())
 
 
 def test_a_schema_above_the_topics_limit_is_refused(api, broker):

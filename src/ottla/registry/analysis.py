@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
+from ottla.registry.errors import ApiError, Code
 from ottla.registry.model import Json, Version
 from ottla.registry.policies import POLICY, level_of
 from ottla.registry.sources import source_of
@@ -20,9 +22,11 @@ THREADS: Final = 8
 
 T = TypeVar("T")
 
+_log = logging.getLogger("ottla.registry")
+
 
 class Analyst:
-    """Its coroutines raise `InvalidSchema`. They read the state only on the event loop, before they first wait."""
+    """Its coroutines raise `InvalidSchema` and `ApiError`. They read the state only before they first wait."""
 
     def __init__(self) -> None:
         self._threads = ThreadPoolExecutor(THREADS, "ottla-schemas")
@@ -30,9 +34,11 @@ class Analyst:
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def parse(self, source: Source, *, normalize: bool) -> tuple[ParsedSchema, str]:
-        """Return a schema and the text to store for it."""
-        return await self._run(lambda: (schema := parse(source), schema.printed(normalize=normalize)))
+    async def parse(self, source: Source, *, normalize: bool, registered: bool) -> tuple[ParsedSchema, str]:
+        """Return a schema and the text to store for it. `registered` tolerates what other registries accept."""
+        return await self._run(
+            lambda: (schema := parse(source, registered=registered), schema.printed(normalize=normalize))
+        )
 
     async def print_stored(self, state: State, versions: Sequence[Version], *, normalize: bool) -> None:
         """Fill the `printed` cache of these versions, with None for those that do not parse."""
@@ -57,7 +63,7 @@ class Analyst:
             parsed = []
             for version, source in sources.items():
                 with _naming(version):
-                    parsed.append((version.number, parse(source)))
+                    parsed.append((version.number, parse(source, registered=True)))
             return check(level, new, parsed, lenient=config.get(POLICY) == "LENIENT")
 
         return await self._run(compare) if sources else []
@@ -69,21 +75,25 @@ class Analyst:
         def serialize() -> str:
             from ottla.schemas.protobuf.schema import ProtobufSchema  # its libraries are large
 
-            schema = parse(source)
+            schema = parse(source, registered=True)
             assert isinstance(schema, ProtobufSchema)
             return schema.serialized()
 
         return await self._run(serialize)
 
     async def _run(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, work)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._threads, work)
+        except OSError as error:  # not the schema's fault, so the client may try again
+            _log.warning("cannot run protoc: %s", error)
+            raise ApiError(Code.INTERNAL, f"The registry cannot run protoc: {error}") from None
 
 
 def _print_all(sources: Mapping[Version, Source], normalize: bool) -> dict[Version, str]:
     printed = {}
     for version, source in sources.items():
         with suppress(InvalidSchema):
-            text = parse(source).printed(normalize=normalize)
+            text = parse(source, registered=True).printed(normalize=normalize)
             printed[version] = source.text if text == source.text else text  # share the string
     return printed
 

@@ -141,7 +141,8 @@ class Registry:
             try:
                 async with asyncio.timeout(TIMEOUT_SECONDS):
                     await self._logins.close_unused()
-                    await self.store.catch_up()
+                    if (await self.store.catch_up()).topic_id is not None:
+                        await self.store.check_topic()  # retention may delete schemas long before the next change
                     await self.store.record_retired_ids()
             except (ApiError, KafkaError, TimeoutError) as error:
                 problem = str(_as_api_error(error))

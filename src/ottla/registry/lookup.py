@@ -32,3 +32,15 @@ def context_of_id(state: State, schema_id: int, subject: str) -> str:
             if any(version.subject == qualified for version in state.by_id[candidate, schema_id]):
                 return candidate
     return context
+
+
+def subject_of_reference(state: State, subject: str, number: int) -> str:
+    """Return the subject that a client means by a reference: deserializers omit the context of the schema that has it.
+
+    Only a subject that the default context lacks is looked for elsewhere, and only one context may have a match.
+    """
+    if subject in state.subjects or names.split(subject)[0] != names.DEFAULT_CONTEXT:
+        return subject
+    candidates = (names.join(context, subject) for context in state.contexts)
+    referenced = [candidate for candidate in candidates if state.by_target[candidate, number]]
+    return referenced[0] if len(referenced) == 1 else subject

@@ -49,11 +49,12 @@ def check_scope(scope: str) -> None:
         raise ApiError(Code.INVALID_SUBJECT, f"The subject has {len(scope)} characters; the limit is {MAX_NAME_LENGTH}")
     if _UNPRINTABLE.search(scope) or scope.startswith(ALL_CONTEXTS):
         raise ApiError(Code.INVALID_SUBJECT, f"The subject {scope!r} has a control character or a wildcard")
+    if split(scope)[1].startswith(":.") or qualify(scope) != scope:  # replay would take it for another subject
+        raise ApiError(Code.INVALID_SUBJECT, f"The subject {scope!r} names more than one context")
 
 
 def check_subject(subject: str) -> None:
     """Raise `ApiError` unless schemas may be registered under this name."""
     check_scope(subject)
-    name = split(subject)[1]
-    if not name or name.startswith(":.") or subject.startswith(GLOBAL_SCOPE):
+    if not split(subject)[1] or subject.startswith(GLOBAL_SCOPE):
         raise ApiError(Code.INVALID_SUBJECT, f"{subject!r} is not a subject; expected NAME or :.CONTEXT:NAME")

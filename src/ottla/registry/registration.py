@@ -102,25 +102,43 @@ class Registrar:
 
     async def _imported(self, state: State, proposal: Proposal) -> Content:
         """Keep the text, because its GUID depends on it. A Protobuf descriptor in base64 is no text."""
-        printed, text = (await self._draft(state, proposal)).content, proposal.content.text
+        printed, text = (await self._draft(state, proposal, registered=True)).content, proposal.content.text
         is_descriptor = printed.type == SchemaType.PROTOBUF and not {";", "{"} & set(text)
         return printed if proposal.normalize or is_descriptor else printed._replace(text=text)
 
-    async def _draft(self, state: State, proposal: Proposal) -> _Draft:
+    async def _draft(self, state: State, proposal: Proposal, *, registered: bool = False) -> _Draft:
         content = pin_references(state, proposal.context, proposal.content, deleted=True)
         source = Sources(state).build(proposal.context, content)
         normalize = _normalizes(state, proposal)
-        parsed, text = await self._analyst.parse(source, normalize=normalize)
+        parsed, text = await self._analyst.parse(source, normalize=normalize, registered=registered)
         if len(text.encode(errors="replace")) > MAX_SCHEMA_BYTES:
             raise InvalidSchema(f"the schema has more than {MAX_SCHEMA_BYTES} bytes as the registry prints it")
         references = sorted(content.references, key=lambda one: one.name) if normalize else content.references
         return _Draft(Content(content.type, text, tuple(references)), parsed)
 
     async def _find_or_draft(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | _Draft:
-        subject, normalize = proposal.subject, _normalizes(state, proposal)
-        if found := _with_content(state, subject, proposal.content, deleted=deleted):
+        if found := _with_content(state, proposal.subject, proposal.content, deleted=deleted):
             return found
-        draft = await self._draft(state, proposal)
+        try:
+            draft = await self._draft(state, proposal)
+        except InvalidSchema:
+            if found := await self._find_tolerated(state, proposal, deleted=deleted):
+                return found
+            raise
+        return await self._find_draft(state, proposal, draft, deleted=deleted) or draft
+
+    async def _find_tolerated(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | None:
+        """Producers keep sending an invalid schema that another registry accepted, in their own spelling."""
+        if proposal.content.type == SchemaType.PROTOBUF or proposal.subject not in state.subjects:
+            return None  # protoc tolerates nothing
+        try:
+            draft = await self._draft(state, proposal, registered=True)
+        except InvalidSchema:
+            return None
+        return await self._find_draft(state, proposal, draft, deleted=deleted)
+
+    async def _find_draft(self, state: State, proposal: Proposal, draft: _Draft, *, deleted: bool) -> Version | None:
+        subject, normalize = proposal.subject, _normalizes(state, proposal)
         if found := _with_content(state, subject, draft.content, deleted=deleted):
             return found
         # Another registry, or this one without normalisation, may have stored the same schema in other words.
@@ -131,7 +149,7 @@ class Registrar:
             and set(version.content.references) == set(draft.content.references)
         ]
         await self._analyst.print_stored(state, similar, normalize=normalize)
-        return next((version for version in similar if version.printed[normalize] == draft.content.text), draft)
+        return next((version for version in similar if version.printed[normalize] == draft.content.text), None)
 
 
 def _normalizes(state: State, proposal: Proposal) -> bool:

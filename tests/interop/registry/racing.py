@@ -52,5 +52,6 @@ class Race:
         for subject, schema_id in self.ids.items():
             subjects[schema_id].append(subject)
         assert [shared for shared in subjects.values() if len(shared) > 1] == []
+        wait_until(lambda: api.send("GET", "/")[0] == 200, "the registry to find the leader")
         served = {json.loads(one["schema"])["name"]: one["id"] for one in api.get("/schemas?deleted=true")}
         assert served == {subject: self.ids[subject] for subject in self.ids.keys() - self._purged}

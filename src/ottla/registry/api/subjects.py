@@ -10,7 +10,7 @@ from ottla.registry import deletion, names
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
 from ottla.registry.api.views import Text, show
 from ottla.registry.errors import ApiError, Code
-from ottla.registry.lookup import find_version, latest_version
+from ottla.registry.lookup import find_version, latest_version, subject_of_reference
 from ottla.registry.model import CONTRACT_FIELDS, Content, Json, Version
 from ottla.registry.registration import Proposal
 from ottla.registry.storage.records import decode_references, field
@@ -57,7 +57,8 @@ async def referenced_by(call: Call) -> list[int]:
 
 async def _find(call: Call, *, deleted: bool) -> tuple[State, Version]:
     number, state = call.version, await call.read_subject()
-    return state, find_version(state, call.subject, number, deleted=deleted)
+    subject = call.subject if number is None else subject_of_reference(state, call.subject, number)
+    return state, find_version(state, subject, number, deleted=deleted)
 
 
 async def register(call: Call) -> Json:

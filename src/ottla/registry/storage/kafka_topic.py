@@ -38,7 +38,8 @@ class KafkaTopic:
     async def describe(self) -> tuple[int, str]:
         resource = ConfigResource.topic(TOPIC)
         configs = _checked((await self._admin.describe_configs([resource], ["cleanup.policy"]))[resource])
-        return len((await self._cluster.topic(TOPIC)).partitions), configs["cleanup.policy"].value or ""
+        topic = await self._admin.describe_topic(TOPIC)  # cached metadata would miss new partitions
+        return len(topic.partitions), configs["cleanup.policy"].value or ""
 
     async def read(self, offset: int) -> Chunk | None:
         await self._cluster.load_topics([TOPIC])

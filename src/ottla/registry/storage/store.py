@@ -88,7 +88,7 @@ class Store:
         """Replay records. Returns False if the log does not continue `state`, which must then be discarded."""
         while (chunk := await self._topic.read(state.position)) is not None:
             if state.topic_id is None:
-                await self._check_topic()
+                await self.check_topic()
                 state.topic_id = chunk.topic_id
             if chunk.topic_id != state.topic_id:
                 return False
@@ -129,10 +129,14 @@ class Store:
         state.position = decoded.next_fetch_offset
         return True
 
-    async def _check_topic(self) -> None:
+    async def check_topic(self) -> None:
+        """Raise `UnsuitableTopic` if the topic, which must exist, could lose schemas."""
         partitions, policy = await self._topic.describe()
         if partitions != 1:
-            raise UnsuitableTopic(f"The topic {TOPIC} has {partitions} partitions; the registry needs exactly one")
+            raise UnsuitableTopic(
+                f"The topic {TOPIC} has {partitions} partitions; the registry needs exactly one. "
+                "Save the records of partition 0, create the topic again, and produce them to it"
+            )
         if "delete" in policy:
             raise UnsuitableTopic(
                 f"The topic {TOPIC} has cleanup.policy={policy}, which deletes schemas; "
@@ -172,7 +176,7 @@ class Store:
 
     async def _append(self, state: State, attempt: Attempt) -> bool:
         """Return whether the attempt was stored. A rival's duplicate is acknowledged too, so only the log can tell."""
-        await self._check_topic()
+        await self.check_topic()
         self._token, self._token_offset = attempt.token, None
         try:
             with suppress(OutOfOrderSequenceNumber, DuplicateSequenceNumber):  # a rival's batch has another length
