@@ -92,6 +92,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.topic }} are no longer copied; run ottla mirror status."
+      - alert: OttlaMirrorMetadataFailing
+        expr: max(ottla_mirror_metadata_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group offsets, settings, ACLs or quotas are not being mirrored; run ottla mirror status."
       - alert: OttlaAuthenticationFailures
         expr: rate(ottla_authentication_failures_total[5m]) > 0.1
         for: 10m

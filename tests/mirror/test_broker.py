@@ -246,7 +246,8 @@ async def test_only_cluster_action_may_copy_or_make_mirrors(target):
     run_to_completion(broker.administration.create_acls([acl]))
 
     assert isinstance(await target.copy(batch(b"a")), errors.ClusterAuthorizationFailed)
-    assert isinstance(await target.copy(None, -1, problem="false"), errors.ClusterAuthorizationFailed)
+    for report in ({"problem": "false"}, {"metadata_problem": ""}):
+        assert isinstance(await target.copy(None, -1, **report), errors.ClusterAuthorizationFailed)
     for attempt in (
         target.change(MARK, SEALED),
         target.side.raise_producer_ids(2**50),
@@ -306,5 +307,9 @@ def test_metrics_show_lag_a_dead_copier_and_stops_but_no_hanging_transaction(tmp
             samples = await scrape(server)
             assert samples("ottla_mirror_lag_seconds")[0] < 3600
             assert samples("ottla_mirror_stopped_partitions") == [1]
+
+            for text, expected in (("no offsets", [1]), ("", [0])):
+                await target.copy(None, -1, metadata_problem=text)
+                assert (await scrape(server))("ottla_mirror_metadata_failing") == expected
 
     asyncio.run(run())

@@ -1,14 +1,22 @@
 """Group offsets, ACLs and quotas."""
 
+import asyncio
+from contextlib import aclosing
+
 import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, AclFilter, Operation, Resource
 from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.groups import Groups
 from ottla.client.admin.users import QuotaEntity
 from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.mirror.access import AccessCopier
+from ottla.mirror.model import Selection
+from ottla.mirror.settings import copy_settings
+from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
-from tests.mirror.harness import ORDERS, Pair, commit, committed
+from tests.mirror.harness import ORDERS, Pair, commit, committed, settings
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER
 from tests.support.polling import wait_until
 
@@ -81,6 +89,24 @@ def test_offsets_that_cannot_be_copied_fail_a_backup_and_a_promotion(orders):
     assert orders.status()[0]["state"] == "copying"
 
 
+def test_status_fails_for_as_long_as_offsets_do_not_follow(orders):
+    def status():
+        return orders.ottla("mirror", "status", "-b", orders.target.address)
+
+    commit(orders.source, "billing", 1)
+    fault = orders.target.faults.error("OffsetCommit", "GROUP_AUTHORIZATION_FAILED", times=None)
+    with orders.following():
+        wait_until(lambda: "the offsets of group billing were not copied" in status().err)
+        orders.source.produce("orders", "d")
+        orders.wait_until_identical()
+        result = status()
+        assert result.code == 1
+        assert "orders\tcopying" in result.out
+        fault.remove()
+        wait_until(lambda: status().code == 0)
+    assert committed(orders.target, "billing").offset == 1
+
+
 @pytest.fixture
 def guarded(ottla):
     """A pair with authorizers, and an admin client of each."""
@@ -104,6 +130,23 @@ def test_acls_and_quotas_follow_the_source_and_the_target_keeps_its_own(guarded)
         source.acls.delete([AclFilter()])
         source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": None}})
         wait_until(lambda: target.acls.describe() == [BOB] and target.users.quotas() == source.users.quotas())
+
+
+def test_a_source_that_responds_after_the_promotion_changes_nothing(guarded):
+    pair, source, target = guarded
+    pair.copy()
+    pair.promote()
+    source.acls.create([ANN])
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
+    target.alter_configs({ConfigResource.topic("orders"): {"retention.ms": "-1"}})
+
+    async def finish_a_pass():
+        async with aclosing(Side(pair.source.address)) as one, aclosing(Side(pair.target.address)) as other:
+            await copy_settings(one, other, ["orders"])
+            await AccessCopier(one, other, Selection()).copy()
+
+    asyncio.run(finish_a_pass())
+    assert (settings(pair.target)["retention.ms"], target.acls.describe(), target.users.quotas()) == ("-1", [], {})
 
 
 def test_a_promotion_names_acls_that_were_revoked_while_no_copier_ran(guarded):

@@ -93,6 +93,15 @@ def test_the_target_moves_on_when_the_source_uses_its_range_of_ids(orders):
     assert values(orders.target)[3:] == [b"old", b"schema", b"new"]
 
 
+def test_the_target_never_moves_into_a_range_of_ids_that_it_has_copied(orders):
+    for producer_id in (2 * 2**40, 2**40):
+        append(orders.source, b"old", producer=(producer_id, 0, 0))
+        orders.copy()
+    orders.promote()
+    send(orders.target, b"new")
+    assert values(orders.target)[3:] == [b"old", b"old", b"new"]
+
+
 def test_topics_can_be_promoted_one_after_another(orders):
     orders.source.create_topic("logs", 1)
     with orders.following():
@@ -110,6 +119,14 @@ def test_a_running_copier_ends_with_the_promotion(orders):
     with orders.following() as running:
         orders.wait_until_identical()
         orders.promote()
+        assert running.summary().is_promoted
+
+
+def test_a_running_copier_ends_with_the_promotion_of_a_lost_source(orders):
+    with orders.following() as running:
+        orders.wait_until_identical()
+        orders.source.stop(crash=True)
+        orders.promote("--force", *QUICKLY)
         assert running.summary().is_promoted
 
 

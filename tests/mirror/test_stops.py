@@ -14,6 +14,7 @@ from ottla.testing import EmbeddedBroker
 from tests.cli.harness import DEAD
 from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, trim, values
 from tests.support.batches import batch
+from tests.support.polling import wait_until
 
 ABC = [b"a", b"b", b"c"]
 DAY = 86_400
@@ -104,7 +105,7 @@ def test_other_partitions_continue_past_a_stopped_one(pair):
         running.wait_for("orders-0 stopped")
         append(pair.source, b"b", partition=1)
         pair.target.wait_for_records("orders", 2)
-    assert [row["state"] for row in pair.status()] == ["stopped", "copying"]
+        wait_until(lambda: [row["state"] for row in pair.status()] == ["stopped", "copying"])
 
 
 @pytest.fixture
@@ -237,11 +238,11 @@ def test_a_copier_changes_nothing_after_the_promotion(orders):
 
 
 def test_an_unreachable_side_is_named(orders):
-    quickly = ("-X", "default.api.timeout.ms=1", "--source-property", "default.api.timeout.ms=1")
-    result = orders.ottla("mirror", "run", "--source", DEAD, "-b", orders.target.address, *quickly)
+    quickly = "default.api.timeout.ms=1"
+    result = orders.ottla("mirror", "run", "--source", DEAD, "-b", orders.target.address, "--source-property", quickly)
     assert result.code == 3
     assert "cannot reach the source" in result.err
-    assert orders.ottla("mirror", "run", "--source", orders.source.address, "-b", DEAD, *quickly).code == 3
+    assert orders.ottla("mirror", "run", "--source", orders.source.address, "-b", DEAD, "-X", quickly).code == 3
     assert orders.ottla("mirror", "run", "-b", orders.target.address).code == 2
 
 

@@ -21,7 +21,7 @@ from ottla.errors import (
     OffsetOutOfRange,
     PolicyViolation,
 )
-from ottla.model import PRODUCER_ID_RANGE_BITS, IsolationLevel
+from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS, IsolationLevel
 from ottla.protocol.mirror import FILLER_OFFSETS
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import empty_batch
@@ -49,13 +49,14 @@ def append_copies(
 
     Raises:
         OffsetOutOfRange: The log does not end at `expected_end`, or another request appended to it meanwhile.
-        InvalidProducerIdMapping: A producer id is one that this cluster could issue.
+        InvalidProducerIdMapping: This cluster could issue a producer id, now or from a later range.
         KafkaError: A batch is invalid or cannot be written, or the partition does not accept copies.
     """
     end, ticket = expected_end, None
     _check_end(broker, partition, end)
     for count, batch in enumerate(_with_fillers(records, expected_end, fill_to), 1):
-        if batch.producer_id >> PRODUCER_ID_RANGE_BITS == broker.image.next_producer_id >> PRODUCER_ID_RANGE_BITS:
+        first_own_id = broker.image.next_producer_id >> PRODUCER_ID_RANGE_BITS << PRODUCER_ID_RANGE_BITS
+        if first_own_id <= batch.producer_id < FIRST_RESERVED_PRODUCER_ID:
             raise InvalidProducerIdMapping(f"This cluster could issue the source's producer id {batch.producer_id}.")
         if not partition.is_epoch_written:
             broker.topics.prepare_first_append(partition)

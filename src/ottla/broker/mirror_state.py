@@ -9,7 +9,7 @@ from ottla.model import NO_OFFSET
 class MirrorState:
     """The state in the topic's mark, and the copier's last report, which is kept only in memory."""
 
-    __slots__ = ("_caught_up_at", "is_copying", "is_promoting", "problem", "source_end")
+    __slots__ = ("_caught_up_at", "is_copying", "is_promoting", "metadata_problem", "problem", "source_end")
 
     def __init__(self) -> None:
         self.is_copying = False
@@ -18,6 +18,8 @@ class MirrorState:
         """The source's high watermark, or -1 before the first report."""
         self.problem: str | None = None
         """Why the copier has stopped this partition."""
+        self.metadata_problem: str | None = None
+        """Why the copier fails to copy group offsets, settings, ACLs or quotas. It tells a topic's first partition."""
         self._caught_up_at: float | None = None
 
     def follow(self, setting: str) -> None:

@@ -70,9 +70,13 @@ class AccessCopier:
                 failures.append(f"the {name} were not copied (--skip {option} leaves them out): {error}")
         return failures
 
+    async def _is_promoted(self) -> bool:
+        """Asked after reading the source, which may have been lost and replaced before it responded."""
+        return not await self._target.count_mirrors()
+
     async def _copy_acls(self) -> None:
         wanted = await read_acls(self._source, self._selection)
-        if not wanted and not self._acls:
+        if not (wanted or self._acls) or await self._is_promoted():
             return
         acls = self._target.admin.acls
         current = set(await acls.describe())
@@ -86,7 +90,7 @@ class AccessCopier:
 
     async def _copy_quotas(self) -> None:
         wanted = await read_quotas(self._source, self._selection)
-        if not wanted and not self._quotas:
+        if not (wanted or self._quotas) or await self._is_promoted():
             return
         current = await self._target.admin.users.quotas()
         changes: dict[QuotaEntity, dict[str, float | None]] = {}

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import NewTopic
-from ottla.config.mirror_mark import MirrorMark
+from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.config.topic_settings import MIRROR
 from ottla.errors import (
     ClusterAuthorizationFailed,
@@ -33,7 +33,7 @@ from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer
 from ottla.mirror.resume import DIVERGED, PARTITIONS_PER_CHECK, Pair, ResumePoint, Stop, find_resume_points
 from ottla.mirror.settings import copy_settings, failures_of, report_left_out
 from ottla.mirror.side import Copy, Side
-from ottla.mirror.survey import Mirror, Original, Survey, check_selection, check_target, take_survey
+from ottla.mirror.survey import Mirror, Original, Survey, check_selection, check_target, read_mirrors, take_survey
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.protocol.mirror import CopiedPartition
 
@@ -53,6 +53,8 @@ MARK_INTERVAL_MS: Final = 10_000
 """The least time between two updates of a mark's `complete_ms`, which are metadata changes."""
 MAX_DIVERGED: Final = 2_000
 """The most partitions that a mark lists, since a setting has at most 32,767 bytes."""
+MAX_PROBLEM_CHARS: Final = 250
+"""Keeps a report for each of many topics within the size of a request."""
 _NO_TOPICS: Final = "the source has no selected topic that this user can see"
 
 
@@ -141,7 +143,9 @@ class Copier:
             await self._report_stops()
             problems = self._problems()
             if self._stops_at_end and self._healthy():
-                problems += await self._groups.copy(self._healthy()) + await self._access.copy()
+                failures = await self._groups.copy(self._healthy()) + await self._access.copy()
+                await self._report_metadata(failures)
+                problems += failures
         topics = {key.topic for key in self._copies}
         return Summary(len(topics), len(self._copies), self._copied_bytes, self._is_promoted, problems)
 
@@ -165,7 +169,13 @@ class Copier:
 
     async def _maintain(self, *, is_retry: bool) -> None:
         if time.monotonic() >= self._surveyed_at + SURVEY_SECONDS:
-            survey = await take_survey(self._source, self._target, self._selection)
+            try:
+                survey = await take_survey(self._source, self._target, self._selection)
+            except (KafkaError, SourceUnreachable):
+                if not await self._was_promoted():  # a lost source is the usual reason for a promotion
+                    raise
+                self._is_promoted = True
+                return
             await self._follow(survey)
             await self._report_stops()
         elif is_retry:
@@ -174,6 +184,11 @@ class Copier:
         await self._admit_foreign_ids()
         await self._assign_waiting()
         self._note_progress()
+
+    async def _was_promoted(self) -> bool:
+        topics, mirrors = await read_mirrors(self._target)
+        is_copying = any(one.mark.state == COPYING and self._selection.has_topic(name) for name, one in mirrors.items())
+        return not is_copying and any(topic.topic_id in self._followed for topic in topics.values())
 
     def _running(self) -> list[PartitionCopy]:
         return [copy for copy in self._copies.values() if copy.stop is None]
@@ -411,17 +426,35 @@ class Copier:
 
     async def _copy_metadata_forever(self) -> None:
         settings_at = 0.0
+        of_settings: list[str] = []
         while True:
-            failures = []
-            try:
-                if self._copies and time.monotonic() >= settings_at:
-                    topics = list({key.topic: None for key in self._copies})
-                    failures += failures_of(await copy_settings(self._source, self._target, topics))
-                    failures += await self._access.copy()
-                    settings_at = time.monotonic() + SETTINGS_SECONDS
-                failures += await self._groups.copy(self._healthy())
-            except KafkaError as error:
-                failures.append(f"retrying to copy settings and offsets: {error}")
+            if self._copies and time.monotonic() >= settings_at:
+                of_settings = await _failures("the topic settings", self._copy_settings()) + await self._access.copy()
+                settings_at = time.monotonic() + SETTINGS_SECONDS
+            failures = await _failures("the group offsets", self._groups.copy(self._healthy())) + of_settings
             for failure in failures:
                 self._messages.warn(failure)
+            await self._report_metadata(failures)
             await asyncio.sleep(SURVEY_SECONDS if self._healthy() else RETRY_SECONDS)
+
+    async def _copy_settings(self) -> list[str]:
+        topics = list({key.topic: None for key in self._copies})
+        return failures_of(await copy_settings(self._source, self._target, topics))
+
+    async def _report_metadata(self, failures: list[str]) -> None:
+        """Tell each topic's first partition, since a standby without its groups' offsets would look healthy."""
+        text = failures[0][:MAX_PROBLEM_CHARS] if failures else ""
+        if len(failures) > 1:
+            text += f"; the copier's log has {len(failures) - 1:,} more"
+        report = CopiedPartition(metadata_problem=text)
+        with suppress(KafkaError):  # the next pass reports again
+            await self._target.send(
+                {key: Copy(copy.pair.target_id, report) for key, copy in self._copies.items() if not key.partition}
+            )
+
+
+async def _failures(what: str, copying: Awaitable[list[str]]) -> list[str]:
+    try:
+        return await copying
+    except KafkaError as error:
+        return [f"{what} were not copied: {error}"]

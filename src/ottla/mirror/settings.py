@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS
+from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, MIRROR
 from ottla.errors import KafkaError
 from ottla.mirror.model import Messages, chunks, some
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
@@ -70,7 +70,7 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
                 results[name] = copy
             else:
                 results[name] = left_out(original)
-                if changed := _changes(original, copy):
+                if MIRROR in copy and (changed := _changes(original, copy)):  # else it was promoted meanwhile
                     changes[ConfigResource.topic(name)] = changed
         results |= {one.name: error for one, error in (await target.admin.alter_configs(changes)).items() if error}
     return results

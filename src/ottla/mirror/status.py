@@ -20,7 +20,7 @@ class PartitionStatus(NamedTuple):
         source_end_offset: The source's, now or at the copier's last report.
         lag: The offsets in between.
         lag_seconds: How long ago a copier last found the partition complete.
-        problem: Why it is not being copied.
+        problem: Why it is stopped or unavailable, or else why group offsets, settings, ACLs or quotas are not copied.
     """
 
     topic: str
@@ -84,7 +84,7 @@ async def read_status(
                 source_end_offset=end,
                 lag=None if end is None else max(end - state.high_watermark, 0),
                 lag_seconds=state.lag_ms / 1000 if is_reported else None,
-                problem=state.problem,
+                problem=state.problem or state.metadata_problem,
             )
         )
     return rows

@@ -23,10 +23,10 @@ M = TypeVar("M", bound=Message)
 
 
 class CopiedPartition(Struct):
-    """The copier's report. Without `expected_end` or `problem`, the partition is only described.
+    """The copier's report. Without `expected_end` or a problem, the partition is only described.
 
     A copy is refused unless the log ends at `expected_end`. `fill_to` is where the log must end if that is past the
-    batches. `probe_offset` requests `is_blank`.
+    batches. `probe_offset` requests `is_blank`. An empty `metadata_problem` clears the last one.
     """
 
     expected_end: int = int64(default=-1)
@@ -35,6 +35,7 @@ class CopiedPartition(Struct):
     source_end: int = int64(default=-1)
     probe_offset: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
+    metadata_problem: str | None = string(nullable="0+", default=None)
 
 
 class ChangedTopic(Struct):
@@ -69,6 +70,7 @@ class PartitionState(Struct):
     source_end: int = int64(default=-1)
     lag_ms: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
+    metadata_problem: str | None = string(nullable="0+", default=None)
 
 
 class MirrorResponse(Message, versions="0", flexible="0+"):

@@ -27,6 +27,7 @@ from ottla.cli.common.output import (
     warn,
 )
 from ottla.cli.common.progress import Progress, progress_bar
+from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
 from ottla.mirror.copier import Copier, Summary
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some
@@ -169,7 +170,7 @@ def _print_preview(found: Preview, *, as_json: bool) -> None:
 @json_option
 @bootstrap_option
 def status(*, source: SourceOptions, selection: Selection, by_partition: bool, as_json: bool, bootstrap: str) -> None:
-    """Show how far each mirror is behind its source. Exits with 1 if a partition has stopped.
+    """Show how far each mirror is behind its source. Exits with 1 if something cannot be copied.
 
     By default the source is looked for where the last copier found it. If it does not respond, the lag is that of the
     copier's last report.
@@ -226,7 +227,7 @@ def _print_status(rows: Sequence[PartitionStatus], *, by_partition: bool) -> Non
     table = []
     for topic, group in groupby(rows, lambda row: row.topic):
         partitions = list(group)
-        state = next((row.state for row in partitions if row.problem is not None), partitions[0].state)
+        state = next((row.state for row in partitions if row.state != COPYING), COPYING)
         lags = [row.lag for row in partitions if row.lag is not None]
         table.append(
             (topic, state, len(partitions), sum(lags) if len(lags) == len(partitions) else None, _seconds(partitions))

@@ -95,7 +95,7 @@ def _decode(request: ProduceRequest, payload: bytes, context: RequestContext) ->
 
 
 def _is_report(copied: CopiedPartition) -> bool:
-    return copied.expected_end >= 0 or copied.problem is not None
+    return copied.expected_end >= 0 or copied.problem is not None or copied.metadata_problem is not None
 
 
 def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[None]:
@@ -150,9 +150,11 @@ class _Entry:
         return topic.partition(self._data.index)
 
     def append(self) -> Steps[None]:
-        """Append the batches or store the problem, if the request has either."""
+        """Append the batches or store the problems, if the request has either."""
         copied = self._copied
         try:
+            if copied.metadata_problem is not None:
+                copying_state(self._partition()).metadata_problem = copied.metadata_problem or None
             if copied.problem is not None:
                 copying_state(self._partition()).problem = copied.problem
             elif copied.expected_end >= 0:
@@ -178,4 +180,5 @@ class _Entry:
         if (mirror := partition.mirror) is not None:
             state.is_mirror, state.is_copying = True, mirror.is_copying
             state.source_end, state.problem = mirror.source_end, mirror.problem
+            state.metadata_problem = mirror.metadata_problem if mirror.is_copying else None
             state.lag_ms = int(mirror.lag_seconds(broker.clock.monotonic()) * 1000)
