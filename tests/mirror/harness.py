@@ -94,9 +94,13 @@ class Following:
     def wait_for(self, text):
         wait_until(lambda: any(text in line for line in self.lines), lambda: f"{text!r} in {self.lines} {self._error}")
 
+    @property
+    def has_ended(self):
+        return not self._thread.is_alive()
+
     def summary(self):
         """Wait for the copier to end by itself."""
-        wait_until(lambda: not self._thread.is_alive(), lambda: f"the copier's end: {self.lines}")
+        wait_until(lambda: self.has_ended, lambda: f"the copier's end: {self.lines}")
         error, self._error = self._error, None
         if error is not None:
             raise error

@@ -39,6 +39,13 @@ def test_a_promoted_topic_is_an_ordinary_one(orders):
     assert "nothing to promote" in orders.promote().err
 
 
+def test_a_pattern_that_matches_no_topic_is_refused(orders):
+    orders.copy()
+    result = orders.try_to_promote("--topic", "odrers*")
+    assert result.code == 1
+    assert "the target has no topic that matches" in result.err
+
+
 def test_a_new_producer_is_not_taken_for_one_of_the_source(pair):
     pair.source.create_topic("orders", 1)
     send(pair.source, b"old")

@@ -1,6 +1,8 @@
 """What stops a copier, and what an operator can get wrong. The copy is kept in each case."""
 
+import asyncio
 import struct
+import threading
 import zlib
 
 import pytest
@@ -55,6 +57,32 @@ def test_a_running_copier_notices_a_truncation(orders):
         (problem,) = running.summary().problems
     assert problem.startswith("orders-0 stopped: the source has lost or replaced records")
     assert values(orders.target) == [*ABC, b"d", b"e"]
+
+
+def test_a_restore_between_two_fetches_is_noticed(orders, monkeypatch):
+    """No request fails, and the restored source repeats its leader epochs."""
+    is_held, is_waiting, fetch = threading.Event(), threading.Event(), lane.Lane._fetch
+
+    async def fetch_unless_held(self):
+        while is_held.is_set():
+            is_waiting.set()
+            await asyncio.sleep(0.005)
+        return await fetch(self)
+
+    monkeypatch.setattr(lane.Lane, "_fetch", fetch_unless_held)
+    before = orders.source.snapshot()
+    orders.source.produce("orders", "d")
+    with orders.following() as running:
+        orders.wait_until_identical()
+        is_held.set()
+        wait_until(is_waiting.is_set)
+        orders.source.restore(before)
+        for value in "xy":
+            orders.source.produce("orders", value)
+        is_held.clear()
+        wait_until(lambda: running.has_ended or len(values(orders.target)) > 4)
+        assert values(orders.target) == [*ABC, b"d"]
+        assert "the source has lost or replaced records" in running.summary().problems[0]
 
 
 def test_each_fetch_names_the_epoch_of_the_last_copied_batch(orders, monkeypatch):

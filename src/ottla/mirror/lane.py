@@ -1,8 +1,8 @@
 """`Lane`: copies the partitions that one broker of the source leads.
 
 It fetches them in one session and passes the batches to the target's leaders undecoded. The next fetch overlaps that
-write, so a lane holds at most two responses. After any error it releases the partition, and the copier finds its
-resume point again.
+write, so a lane holds at most two responses. After any error or reconnection it releases the partition, and the copier
+finds its resume point again.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import time
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSession
 from ottla.client.errors import raise_error
 from ottla.errors import (
@@ -22,6 +23,7 @@ from ottla.errors import (
     InvalidProducerIdMapping,
     InvalidRecord,
     KafkaError,
+    NetworkException,
     RecordListTooLarge,
     RequestTimedOut,
 )
@@ -127,6 +129,7 @@ class Lane:
         self._target = target
         self._supervisor = supervisor
         self._session = FetchSession()
+        self._connection: Connection | None = None
         self._cursors: dict[TopicPartition, _Cursor] = {}
         self._positions: dict[TopicPartition, FetchPosition] = {}
         self._epochs: dict[TopicPartition, int] = {}
@@ -166,6 +169,7 @@ class Lane:
             writing: asyncio.Task[None] | None = None
             while True:
                 while not self._cursors:
+                    self._connection = None
                     self._has_partitions.clear()
                     await self._has_partitions.wait()
                 shipments = await self._read(writing)
@@ -203,6 +207,10 @@ class Lane:
 
     async def _fetch(self) -> Fetched:
         connection = await self._source.cluster.connection_to(self._node_id, _CHANNEL)
+        previous, self._connection = self._connection, connection
+        if previous is not None and previous is not connection:
+            # A broker that was restored meanwhile repeats its leader epochs, so a fetch would not reveal it.
+            raise NetworkException(f"{connection.address}: the connection was lost")
         if self._has_new_partitions:  # only a full response is sure to describe them
             self._has_new_partitions = False
             self._session.reset()

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from ottla.errors import KafkaError
-from ottla.mirror.model import MirrorError, Selection
+from ottla.mirror.model import MirrorError, Selection, some
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors
 from ottla.model import LATEST_TIMESTAMP, TopicPartition, format_uuid
@@ -45,6 +45,8 @@ async def selected_mirrors(target: Side, selection: Selection) -> dict[str, Mirr
         )
     if missing := selection.missing_topics(topics):
         raise MirrorError(f"the target has no topic {missing[0]}")
+    if selection.topics and not any(map(selection.has_topic, topics)):
+        raise MirrorError(f"the target has no topic that matches {some(selection.topics)}")
     return {name: mirror for name, mirror in mirrors.items() if selection.has_topic(name)}
 
 
