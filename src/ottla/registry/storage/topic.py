@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from ottla.model import FIRST_RESERVED_PRODUCER_ID
 from ottla.records.builder import BatchBuilder
 
 TOPIC: Final = "_schemas"
@@ -18,8 +19,6 @@ TOPIC_CONFIGS: Final[Mapping[str, str]] = {
     "unclean.leader.election.enable": "false",
 }
 ATTEMPT_HEADER: Final = "ottla.attempt"
-FIRST_PRODUCER_ID: Final = 2**62
-"""Far above the ids that a cluster assigns."""
 
 
 class Chunk(NamedTuple):
@@ -42,7 +41,7 @@ class Attempt(NamedTuple):
 
     def batch(self, now_ms: int) -> bytes:
         """All attempts at one offset use the same producer id and sequence, so the broker stores only the first."""
-        builder = BatchBuilder(producer_id=FIRST_PRODUCER_ID + self.offset, producer_epoch=0, base_sequence=0)
+        builder = BatchBuilder(producer_id=FIRST_RESERVED_PRODUCER_ID + self.offset, producer_epoch=0, base_sequence=0)
         for key, value in self.records:
             builder.append(now_ms, key, value, () if builder.count else ((ATTEMPT_HEADER, self.token),))
         return builder.build()
