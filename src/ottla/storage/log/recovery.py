@@ -398,8 +398,7 @@ class _Loader:
 
     def _first_unsynced(self, point: LoadPoint) -> int:
         """A segment that ends at the recovery point counts too: only the flush after its roll syncs its indexes."""
-        is_from_kafka = point.damage is Damage.ANY and MARK not in self._names  # Kafka syncs them with every flush
-        return self._first_from(point.recovery_point if is_from_kafka else point.recovery_point - 1)
+        return self._first_from(point.recovery_point - 1)
 
     def _load_producers(self, producers: ProducerStates, slot: int) -> None:
         """Restore producer state up to the segment at `slot`, from a snapshot and the batches after it."""
