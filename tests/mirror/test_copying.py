@@ -29,7 +29,7 @@ DAY = 86_400
 def test_records_keep_their_offsets_timestamps_and_headers(pair):
     pair.source.create_topic("orders", 3)
     for number, codec in enumerate(Codec):
-        append(pair.source, b"a", b"b", key=b"k", headers=[("h", b"v")], codec=codec, partition=number % 2)
+        append(pair.source, b"a", b"b", key=b"k", headers=(("h", b"v"),), codec=codec, partition=number % 2)
     append(pair.source, bytes(500_000), timestamp_ms=7)
     pair.copy()
     pair.target.restart(crash=True)

@@ -20,6 +20,7 @@ OURS: Final = "ottla"
 
 MODULES: Final = (
     "ottla.broker.broker",
+    "ottla.broker.coordinators",
     "ottla.broker.groups.classic.rebalance",
     "ottla.broker.groups.consumer.service",
     "ottla.broker.groups.modern.service",
@@ -95,6 +96,7 @@ MODULES: Final = (
     "ottla.storage.partitions.registry",
     "ottla.storage.scrubber",
     "ottla.storage.shutdown",
+    "ottla.web.link",
 )
 """The broker modules that have a logger, listed because some are imported lazily."""
 
