@@ -1,5 +1,6 @@
 """The simulation passes with the journal, and fails if its sync or its replay is removed."""
 
+import gc
 from unittest.mock import patch
 
 import pytest
@@ -25,6 +26,13 @@ SETTINGS = {
     "transaction.state.log.num.partitions": 1,
 }
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": 4_000, "min.cleanable.dirty.ratio": 0.01}
+
+
+@pytest.fixture(autouse=True)
+def collect_what_killed_processes_leave():
+    """Otherwise a later test would collect it, without the filters above."""
+    yield
+    gc.collect()
 
 
 def simulate(seed):
