@@ -264,3 +264,18 @@ async def test_a_moved_log_keeps_its_topic_id_when_the_first_sync_of_it_fails(wo
     world.machine.cut_power()
     assert await world.machine.start() is None
     assert len(await client.read_all(partition)) == 2
+
+
+@simulated({"metadata.log.segment.ms": 1_000})
+async def test_startup_drops_the_metadata_after_unsynced_records_that_a_power_cut_took(world, client):
+    await client.create("kept", 1, {})
+    disk, folder = world.machine.disk, "/data/__cluster_metadata-0"
+    before = {path: bytes(data) for path, data in disk.contents().items() if path.startswith(folder)}
+    await client.create("lost", 1, {})
+    await asyncio.sleep(2)
+    await client.create("after-the-gap", 1, {})  # in a new segment
+    for path in (f"{folder}/{0:020}.log", f"{folder}/recovery-point"):  # as if neither had been synced
+        disk.replace(path, before[path])
+    world.machine.cut_power()
+    assert await world.machine.start() is None
+    assert list(world.machine.process.server.broker.image.topic_names()) == ["kept"]

@@ -272,8 +272,9 @@ class MetadataLog:
         """Raise `KafkaStorageError` for corruption that recovery would mistake for a torn tail."""
         point = self._find_recovery_point()
         snapshots = self._snapshots.find_all()
-        good = self._segments.find_valid_prefix()
-        end = max(good.end_offset, snapshots[-1].end_offset if snapshots else 0)
+        snapshot_offset = snapshots[-1].end_offset if snapshots else 0
+        good = self._segments.find_valid_prefix(snapshot_offset)
+        end = max(good.end_offset, snapshot_offset)
         found: str | None = None
         if good.corruption is not None:
             found = f"{self._segments.path(good.corruption.base_offset)} is corrupt at byte {good.corruption.position}"

@@ -57,15 +57,15 @@ class MetadataSegments:
         names = self._filesystem.list(self._path) if self._filesystem.exists(self._path) else []
         return file_offsets(names, LOG_SUFFIX)
 
-    def find_valid_prefix(self) -> ValidPrefix:
-        """Check every batch, and find where the first bad one is. Raises `OSError`."""
+    def find_valid_prefix(self, snapshot_offset: int = 0) -> ValidPrefix:
+        """Find the first batch that is invalid, or missing although no snapshot covers it. Raises `OSError`."""
         end_offset = 0
         base_offsets = self.base_offsets()
-        for base_offset in base_offsets:
+        for base_offset, following in zip(base_offsets, [*base_offsets[1:], 0], strict=False):
             data = self._filesystem.read(self.path(base_offset))
             valid = _valid_batches(data)
             end_offset = max(end_offset, valid.end_offset)
-            if valid.size_bytes != len(data):
+            if valid.size_bytes != len(data) or following > max(base_offset, end_offset, snapshot_offset):
                 is_inside = base_offset != base_offsets[-1] or _has_batch_after(data, valid.size_bytes)
                 return ValidPrefix(end_offset, Corruption(base_offset, valid.size_bytes, is_inside))
         return ValidPrefix(end_offset, None)

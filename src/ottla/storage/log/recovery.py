@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem
-from ottla.model import TopicPartition
+from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again
 from ottla.storage.fs.file_cache import OpenFiles
@@ -464,7 +464,7 @@ class _Loader:
                 self._truncate(segment, [] if segment.next_offset == following else later)
             elif later and segment.next_offset < following:
                 has_gap = True
-                self._check_gap(segment, later)
+                self._check_gap(segment, later, point.log_start_offset)
             if segment is self._segments[-1]:
                 if not is_synced or self._truncated_bytes:
                     _fits(segment.store_indexes)
@@ -490,9 +490,11 @@ class _Loader:
                     start = max(start, resume.prefix.size_bytes)
                 write_again(segment.file.get(), start, segment.size_bytes)
 
-    def _check_gap(self, segment: Segment, later: list[Segment]) -> None:
-        """Keep `later` segments from deciding a transaction whose own marker was lost before them."""
-        if problem := self._find_lost_marker(self._producers, later[0].base_offset):
+    def _check_gap(self, segment: Segment, later: list[Segment], log_start_offset: int) -> None:
+        """Keep `later` segments from building on lost metadata, or deciding a transaction whose marker was lost."""
+        if self._partition.topic == METADATA_TOPIC and later[0].base_offset > log_start_offset:
+            self._truncate(segment, later)
+        elif problem := self._find_lost_marker(self._producers, later[0].base_offset):
             if not self._tail.explains_loss_from(segment.next_offset):
                 raise self._tail.corrupt(problem)
             self._truncate(segment, later)
