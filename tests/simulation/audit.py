@@ -134,12 +134,14 @@ class Auditor(Admin):
     async def _check_files(self):
         disk = self.world.machine.disk
         paths = list(disk.contents())
-        obsolete = [path for path in paths if OBSOLETE_FILE.search(path) and "-stray/" not in path]
+        problems = self.world.machine.process.server.broker.health.problems()
+        kept = ["-stray/", *(f"/{problem.subject}/" for problem in problems if problem.kind == "stray-log")]
+        obsolete = [path for path in paths if OBSOLETE_FILE.search(path) and not any(one in path for one in kept)]
         require(not obsolete, "obsolete files", obsolete)
         directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
         orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))
         if orphans and self.world.machine.starts > 1:  # a log that startup finds without a topic is reported and kept
-            reported = {problem.subject for problem in self.world.machine.process.server.broker.health.problems()}
+            reported = {problem.subject for problem in problems}
             orphans = {name for name in orphans - reported if not name.endswith("-stray")}
         require(not orphans, "logs of deleted topics", orphans)
         require(not disk.leaked_files(), "leaked descriptors", disk.leaked_files())
