@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.errors import CoordinatorNotAvailable, KafkaStorageError
+from ottla.errors import CoordinatorNotAvailable, KafkaStorageError, NotCoordinator
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
@@ -279,3 +279,14 @@ async def test_startup_drops_the_metadata_after_unsynced_records_that_a_power_cu
     world.machine.cut_power()
     assert await world.machine.start() is None
     assert list(world.machine.process.server.broker.image.topic_names()) == ["kept"]
+
+
+@simulated()
+async def test_no_offset_is_acknowledged_in_a_topic_whose_creation_failed_to_sync(world, client):
+    (partition,) = (await client.create("t", 1, {})).partitions
+    failures = iter([True])
+    world.machine.disk.sync_fails = lambda path: "__cluster_metadata" in path and next(failures, False)
+    with pytest.raises(KafkaStorageError):
+        await client.find_coordinator(GROUP, "g")
+    with pytest.raises(NotCoordinator):
+        await client.commit_offset("g", partition)

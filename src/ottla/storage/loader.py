@@ -180,6 +180,8 @@ class LogLoader:
         names = self.take_new_paths(partition)
         if names is not None:
             log.pending_flush.add_created(*names)
+            if self.unsynced_metadata()[0]:
+                log.unsynced_metadata = self.opened[TopicPartition(METADATA_TOPIC, 0)]
         self.opened[partition] = log
         return log
 

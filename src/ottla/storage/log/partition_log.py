@@ -98,6 +98,7 @@ class PartitionLog:
         "rename_lock",
         "resume_writer",
         "truncated_bytes",
+        "unsynced_metadata",
     )
 
     def __init__(
@@ -136,6 +137,8 @@ class PartitionLog:
         """True while retention removes files; later segments must not be deleted or compacted before those."""
         self.on_roll: Callable[[Segment], None] | None = None
         """Called with each rolled segment, instead of writing a producer snapshot."""
+        self.unsynced_metadata: PartitionLog | None = None
+        """The metadata log, until the first flush of a log whose topic was not durable yet."""
         self.on_synced: Callable[[int], None] | None = None
         """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
@@ -566,6 +569,8 @@ class PartitionLog:
         """Record the result of a flush, and publish what it covers."""
         work.release()
         self._flushing = None
+        if self.unsynced_metadata is not None:  # this flush synced its files, which proves nothing if it has failed
+            error, self.unsynced_metadata = error or self.unsynced_metadata.failure, None
         if error is not None:
             self.fail_flush(error)
             return
