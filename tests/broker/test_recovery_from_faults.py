@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from ottla.errors import CoordinatorNotAvailable, KafkaStorageError, NotCoordinator
+from ottla.storage.tools.repair import repair_partition
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
@@ -290,3 +291,19 @@ async def test_no_offset_is_acknowledged_in_a_topic_whose_creation_failed_to_syn
         await client.find_coordinator(GROUP, "g")
     with pytest.raises(NotCoordinator):
         await client.commit_offset("g", partition)
+
+
+@simulated({"metadata.log.segment.ms": 1_000})
+async def test_repairing_an_index_keeps_the_metadata_after_a_missing_segment(world, client):
+    for name in "abc":
+        await asyncio.sleep(2)
+        await client.create(name, 1, {})
+    await world.machine.stop()
+    disk, folder = world.machine.disk, "/data/__cluster_metadata-0"
+    first, second, *later = sorted(
+        path for path in disk.contents() if path.startswith(folder) and path.endswith(".log")
+    )
+    disk.remove(second)
+    disk.write(first.removesuffix(".log") + ".index", b"invalid")
+    assert repair_partition(disk, folder)
+    assert later and all(map(disk.exists, later))

@@ -220,7 +220,7 @@ class LogLoader:
         """
         partition = TopicPartition(METADATA_TOPIC, 0)
         path = directory.partition_path(partition)
-        point = LoadPoint(directory.was_clean, 0, log_start_offset)
+        point = LoadPoint(directory.was_clean, 0, log_start_offset, ends_at_gap=True)
         is_new = not self._context.filesystem.exists(f"{path}/{PARTITION_METADATA}")
         try:
             if is_new:

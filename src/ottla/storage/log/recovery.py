@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem
-from ottla.model import METADATA_TOPIC, TopicPartition
+from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again
 from ottla.storage.fs.file_cache import OpenFiles
@@ -83,6 +83,8 @@ class LoadPoint(NamedTuple):
     """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
     damage: Damage = Damage.ANY
     uses_resume_points: bool = False
+    ends_at_gap: bool = False
+    """Truncate at offsets that are missing above the log start. The caller has checked that nothing durable follows."""
 
     @property
     def durable_offset(self) -> int:
@@ -464,7 +466,7 @@ class _Loader:
                 self._truncate(segment, [] if segment.next_offset == following else later)
             elif later and segment.next_offset < following:
                 has_gap = True
-                self._check_gap(segment, later, point.log_start_offset)
+                self._check_gap(segment, later, point)
             if segment is self._segments[-1]:
                 if not is_synced or self._truncated_bytes:
                     _fits(segment.store_indexes)
@@ -490,9 +492,9 @@ class _Loader:
                     start = max(start, resume.prefix.size_bytes)
                 write_again(segment.file.get(), start, segment.size_bytes)
 
-    def _check_gap(self, segment: Segment, later: list[Segment], log_start_offset: int) -> None:
+    def _check_gap(self, segment: Segment, later: list[Segment], point: LoadPoint) -> None:
         """Keep `later` segments from building on lost metadata, or deciding a transaction whose marker was lost."""
-        if self._partition.topic == METADATA_TOPIC and later[0].base_offset > log_start_offset:
+        if point.ends_at_gap and later[0].base_offset > point.log_start_offset:
             self._truncate(segment, later)
         elif problem := self._find_lost_marker(self._producers, later[0].base_offset):
             if not self._tail.explains_loss_from(segment.next_offset):
