@@ -18,7 +18,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.share_state import ARCHIVING
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.runtime.waiting import durably, when_available
+from ottla.broker.runtime.waiting import durably, wait_for, when_available
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
 from ottla.broker.share.settings import Rules
@@ -97,10 +97,17 @@ class DeadLetters:
                     break
                 key = value = None  # the headers still identify the record
             builder.append(now_ms, key, value, headers)
-        (result,) = yield from self._calls.produce(target.topic_partition, builder.build())
+        yield from self._produce(target, builder.build())
+        return builder.count
+
+    def _produce(self, target: Partition, batch: bytes) -> Steps[None]:
+        if target.lease is None:  # a single broker loses no reply, so a timeout would only repeat a slow append
+            current = self._broker.partition(*target.topic_partition)  # the topic may have been deleted meanwhile
+            yield from wait_for(self._broker.append(current, memoryview(bytearray(batch))))
+            return
+        (result,) = yield from self._calls.produce(target.topic_partition, batch)
         if isinstance(result, KafkaError):
             raise result
-        return builder.count
 
     def _find_target(self, name: str) -> Steps[Partition]:
         broker = self._broker

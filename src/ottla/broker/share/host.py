@@ -13,7 +13,7 @@ from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.topics import Topics
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import Offload
+from ottla.engine import Offload, Ticket
 from ottla.health import Health
 
 
@@ -35,6 +35,8 @@ class ShareHost(Protocol):
     def partition(self, topic: str, number: int) -> Partition: ...
 
     def partitions_of(self, topic: str) -> list[Partition]: ...
+
+    def append(self, partition: Partition, records: memoryview) -> Ticket: ...
 
     def check_writable(self) -> None: ...
 
