@@ -34,7 +34,7 @@ from ottla.config.resource_type import ResourceType
 from ottla.model import format_uuid
 from ottla.records.batch import split_batches
 from ottla.storage.kraft.snapshots import parse_snapshot_name
-from tests.broker.metadata.harness import CASES, LEVEL, NODE_ID, expectation, state_of, topic_id, unpack_metadata
+from tests.broker.metadata.harness import CASES, LEVEL, NODE_ID, expectation, quota, state_of, topic_id, unpack_metadata
 
 T1 = topic_id(1)
 TOPIC = TopicRecord(name="t", topic_id=T1)
@@ -346,3 +346,13 @@ def test_partitions_stand_in_order_whatever_the_order_of_records() -> None:
     assert [one.partition for one in topic.partitions] == [0, 1, 2]
     assert topic.find_partition(3) is None
     assert isinstance(topic.find_partition(2), PartitionImage)
+
+
+def test_deleted_topics_and_removed_quotas_leave_no_index_entries() -> None:
+    state = state_of(
+        TopicRecord(name="job.1", topic_id=T1),
+        RemoveTopicRecord(topic_id=T1),
+        quota({"user": "job"}, "producer_byte_rate", 5.0),
+        quota({"user": "job"}, "producer_byte_rate", 0.0, remove=True),
+    )
+    assert (state._collisions, dict(state.client_quotas._by_user)) == ({}, {})

@@ -99,7 +99,10 @@ class ClientQuotas:
     def replay(self, record: ClientQuotaRecord) -> None:
         entity = frozenset((part.entity_type, part.entity_name) for part in record.entity)
         quotas = self._records.setdefault(entity, {})
-        self._by_user[record.key, dict(entity).get(USER)] += (not record.remove) - (record.key in quotas)
+        counted = record.key, dict(entity).get(USER)
+        self._by_user[counted] += (not record.remove) - (record.key in quotas)
+        if not self._by_user[counted]:
+            del self._by_user[counted]
         if record.remove:
             quotas.pop(record.key, None)
         else:

@@ -308,6 +308,8 @@ class MetadataState:
         collisions = self._collisions.get(collision_key(topic.name))
         if collisions is not None:
             collisions.discard(topic.name)
+            if not collisions:
+                del self._collisions[collision_key(topic.name)]
 
     def _set_partition(self, record: PartitionRecord, raw: bytes) -> None:
         topic = self._known_topic(record.topic_id)
