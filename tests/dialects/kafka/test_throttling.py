@@ -1,5 +1,8 @@
 """Clients that send as fast as they can get their quota's rate. The recorded conversations cover the responses."""
 
+import errno
+from unittest.mock import patch
+
 import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
@@ -49,6 +52,20 @@ def flood(bench, talks, key, request):
                 talk.send(talk.frame(key, 12, request))
         bench.advance(0.1)
     return list(responses.values())
+
+
+def test_a_first_quota_set_at_the_limit_of_open_files_is_stored_whole_and_enforced_later(bench):
+    failed_import = OSError(errno.EMFILE, "Too many open files")
+    with patch("ottla.dialects.kafka.throttling.Throttling.__init__", side_effect=failed_import):
+        alteration = QuotaAlteration({"user": None}, [(FETCH, RATE), (PRODUCE, RATE)])
+        run_to_completion(bench.broker.administration.alter_client_quotas([alteration]))
+    assert bench.broker.image.client_quotas.may_limit(PRODUCE, "alice")
+    assert "cannot enforce client quotas" in bench.broker.health.problems()[0].message
+    bench.advance(1)
+    talk = connect(bench)
+    talk.send(talk.frame(ApiKey.PRODUCE, 12, produce(bytes(2 * RATE * BURST_SECONDS))))
+    assert talk.answers()[0].message.throttle_time_ms > 0
+    assert not bench.broker.health.problems()
 
 
 def test_connections_share_a_produce_quota_that_was_set_after_they_connected(bench):

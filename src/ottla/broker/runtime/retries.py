@@ -31,7 +31,7 @@ class Retries:
         self.cancel(task)
         try:
             attempt()
-        except (KafkaError, OSError) as error:  # an import needs a file descriptor
+        except (KafkaError, OSError, ImportError) as error:  # an import needs a file descriptor
             self.schedule(task, error, lambda: self.run(task, attempt))
         else:
             self.resolve(task)

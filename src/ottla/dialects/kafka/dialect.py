@@ -6,6 +6,7 @@ import logging
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.runtime.retries import Retries
 from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
@@ -43,15 +44,19 @@ class KafkaDialect:
             from ottla.dialects.kafka.authorization import Authorization
 
             self.router.admission.attach(Authorization(), fast_path=False)  # Produce and Fetch check their own topics
-        broker.image.client_quotas.watchers.append(lambda key: self._start_throttling())
+        retries = Retries("metadata", broker.health, broker.timers, broker.clock, _log)
+        # Watchers run during replay, which a failed import must not interrupt.
+        broker.image.client_quotas.watchers.append(
+            lambda key: retries.run("enforce client quotas", self._start_throttling)
+        )
         self._start_throttling()
 
     def _start_throttling(self) -> None:
         if self._broker.image.client_quotas and not self._is_throttling:
             from ottla.dialects.kafka.throttling import Throttling
 
-            self._is_throttling = True
             self.router.admission.attach(Throttling(self._broker))
+            self._is_throttling = True
 
     def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
         return KafkaSession(self.router, self.new_context(peer), channel, self.new_reader())
