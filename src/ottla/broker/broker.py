@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ottla.broker.coordinators import Coordinators
@@ -239,10 +240,15 @@ class Broker:
         for image in deleted:
             self._end_waits(self.topics.remove(image), UnknownTopicOrPartition())
         for image in created:
-            self.topics.add(image)
+            self._retries.run(f"open the topic {image.name}", partial(self._open_topic, image.name))
         self.coordinators.on_topics_changed([image.name for image in deleted], are_new=bool(created))
         for image in reconfigured:
             self.topics.reconfigure(image)
+
+    def _open_topic(self, name: str) -> None:
+        image = self.image.topic(name)  # it may have changed before a retry
+        if image is not None:
+            self.topics.add(image)
 
     def on_leadership_lost(self, partition: Partition) -> None:
         """End the waits for a partition that this broker no longer serves."""

@@ -99,14 +99,14 @@ class Topics:
 
     def add(self, image: TopicImage) -> None:
         """Create a topic's partitions, or only the added ones if the topic is known."""
+        config = self._metadata.settings.log_config(image.configs)
+        log = self._log.for_format(config)  # first, because it may fail to import the format
         topic = self.by_name.get(image.name)
         if topic is None:
             topic = Topic(image.name, image.topic_id, is_internal=image.name in INTERNAL_TOPICS)
             self.by_name[image.name] = self.by_id[image.topic_id] = topic
-        config = self._metadata.settings.log_config(image.configs)
         for partition in image.partitions[len(topic.partitions) :]:
             topic_partition = TopicPartition(image.name, partition.partition)
-            log = self._log.for_format(config)
             added = Partition(topic_partition, image.topic_id, log, config, partition.leader_epoch)
             self._leadership.adopt(added)
             topic.partitions.append(added)
