@@ -85,6 +85,20 @@ def test_beyond_the_limit_callers_wait_in_order_for_somebody_to_leave() -> None:
     assert (fourth.fate, scene.gate.connection_count) == ("waits", 1)
 
 
+def test_client_listeners_alternate_at_the_connection_limit() -> None:
+    listeners = TWO_LISTENERS["listeners"] + ",LITE://127.0.0.1:3"
+    protocols = TWO_LISTENERS["listener.security.protocol.map"] + ",LITE:LITE"
+    scene = Scene(**TWO_LISTENERS | {"listeners": listeners, "listener.security.protocol.map": protocols})
+    scene.change(max_connections="1")
+    first, second, third = callers(3, listener_name=OUTSIDE)
+    lite = Caller(listener_name="LITE")
+    assert scene.call(first, lite, second, third) == ["in", "waits", "waits", "waits"]
+    scene.gate.leave(first)
+    assert fates([lite, second, third]) == ["in", "waits", "waits"]
+    scene.gate.leave(lite)
+    assert fates([second, third]) == ["in", "waits"]
+
+
 def test_no_more_wait_than_the_backlog_holds() -> None:
     scene = Scene(max_connections="1", socket_listen_backlog_size="2")
     assert scene.call(*callers(4)) == ["in", "waits", "waits", "refused"]

@@ -184,7 +184,7 @@ class ConnectionGate:
     def _admit_waiting(self) -> None:
         """Admit as many waiting connections as the limits allow, in arrival order per listener."""
         retry_at = float("inf")
-        for name, slots in self._slots.items():
+        for name, slots in list(self._slots.items()):
             while slots.waiting:
                 now = self._clock.monotonic()
                 free_at = max(self._rate.free_at(now), slots.rate.free_at(now))
@@ -193,6 +193,8 @@ class ConnectionGate:
                     break
                 if not self._has_capacity(name, slots):
                     break
+                if name != self._inter_broker_listener:  # the others come first for the next free slot
+                    self._slots[name] = self._slots.pop(name)
                 self._admit(slots, slots.waiting.popleft(), now)
         self._retry_at(retry_at)
 
