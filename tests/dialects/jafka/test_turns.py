@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import struct
 from collections.abc import Awaitable, Callable
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,18 @@ from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
-from tests.dialects.jafka.harness import SECONDS, SETTINGS, Client, fetch, frame, message, offsets, produce, text16
+from tests.dialects.jafka.harness import (
+    SECONDS,
+    SETTINGS,
+    Client,
+    fetch,
+    frame,
+    kafka_append,
+    message,
+    offsets,
+    produce,
+    text16,
+)
 from tests.support.turns import BusyClock
 
 ROOM = {"listener.name.jafka.socket.request.max.bytes": "100000000", "ottla.jafka.file.size": "1000000000"}
@@ -159,5 +171,22 @@ def test_what_was_begun_is_done_although_the_peer_is_gone(run: Any) -> None:
         while len(all_values(running, "t")) < 2 * PIECE_BYTES // 1000:
             await asyncio.sleep(0)
             running.advance(0)
+
+    run(test)
+
+
+@pytest.mark.parametrize("request_bytes", [fetch("t", 0, 0), offsets("t", 0, -1, 1)], ids=["fetch", "offsets"])
+def test_kafka_records_are_converted_while_other_work_fills_every_time_slice(run: Any, request_bytes: bytes) -> None:
+    async def test(running: RunningBroker) -> None:
+        running.broker.metadata.create_topics([NewTopic("t", 1)])
+        client = await Client.connect(running)
+        empty = await in_turns(running, client.ask(request_bytes))
+        kafka_append(running, "t", b"value")
+        load = (None for _ in count())
+        running.broker.time_slices.run(load, lambda _: None, pytest.fail)
+        response = await in_turns(running, client.ask(request_bytes))
+        load.close()
+        client.close()
+        assert response != empty
 
     run(test)

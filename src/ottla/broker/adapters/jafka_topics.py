@@ -270,7 +270,7 @@ class JafkaTopics:
         pieces: Sequence[Piece],
         batches: Sequence[bytearray],
     ) -> Steps[None]:
-        log = self.log(partition)
+        log = self._mirror(partition) if self.broker.time_slices.is_over() else self.log(partition)
         is_one_piece = sum(map(len, batches)) <= PIECE_BYTES and len(pieces) == 1
         is_next = is_one_piece and log.next_kafka_offset == partition.offsets().log_end_offset
         for number, batch in enumerate(batches):
@@ -282,23 +282,33 @@ class JafkaTopics:
             log.append(messages[: pieces[0].end], count, partition.offsets().log_end_offset)
             self._flush_later(partition, log)
 
+    def wait_for_conversion_time(self, topic: str) -> Steps[None]:
+        """Before a read: wait for a time slice if `log` may convert records, which it does even in a used-up one."""
+        found = self.broker.find_topic(topic)
+        if found is not None and not found.partitions[0].config.is_jafka:
+            yield
+
     def log(self, partition: Partition) -> ByteLog:
         """Return a partition's byte log, after advancing its mirror. Raises `KafkaError` or `OSError`."""
         if partition.config.is_jafka:
             return self._logs.of_topic(partition.topic_partition)
-        offsets = partition.offsets()
-        log = self._logs.mirror_of(partition.topic_partition, offsets.log_start_offset)
-        log.next_kafka_offset = min(log.next_kafka_offset, offsets.log_end_offset)
+        log = self._mirror(partition)
         self._catch_up(partition, log)
         return log
 
+    def _mirror(self, partition: Partition) -> ByteLog:
+        offsets = partition.offsets()
+        log = self._logs.mirror_of(partition.topic_partition, offsets.log_start_offset)
+        log.next_kafka_offset = min(log.next_kafka_offset, offsets.log_end_offset)
+        return log
+
     def _catch_up(self, partition: Partition, log: ByteLog) -> None:
-        """Convert one chunk of records below the high watermark, if the time slice allows."""
+        """Convert one chunk of records below the high watermark, ending early with the time slice."""
         left_bytes = CHUNK_BYTES
         while left_bytes > 0:
             offsets = partition.offsets()
             position = max(log.next_kafka_offset, offsets.log_start_offset)
-            if position >= offsets.high_watermark or self.broker.time_slices.is_over():
+            if position >= offsets.high_watermark:
                 return
             chunk = read_values(partition, position)
             messages = build_set(chunk.values)
@@ -309,7 +319,7 @@ class JafkaTopics:
             log.next_kafka_offset = chunk.next_offset
             if chunk.problem is not None:
                 raise chunk.problem
-            if chunk.next_offset <= position:
+            if chunk.next_offset <= position or self.broker.time_slices.is_over():
                 return
 
     # -- scheduled flushes --

@@ -77,6 +77,7 @@ class JafkaHandlers:
         elif isinstance(request, MultiFetch):
             return (yield from self._multi_fetch(request.fetches, host))
         elif isinstance(request, Offsets):
+            yield from self.topics.wait_for_conversion_time(request.topic)
             self._require(host, Operation.DESCRIBE, request.topic)
             return encode_offsets(self._offsets(request))
         elif isinstance(request, Create):
@@ -127,6 +128,7 @@ class JafkaHandlers:
         return encode_several(responses)
 
     def _fetch(self, request: Fetch, host: str, left_bytes: int) -> Steps[bytes]:
+        yield from self.topics.wait_for_conversion_time(request.topic)
         self._require(host, Operation.READ, request.topic)
         if not is_legal_topic_name(request.topic):
             return encode_messages(ErrorCode.UNKNOWN, b"")
