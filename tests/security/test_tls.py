@@ -194,6 +194,19 @@ async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_i
         assert (await create_token(old)).principal_name == "ANONYMOUS"
 
 
+@asynchronous
+async def test_a_broker_is_not_ready_until_its_expired_certificate_is_replaced(tmp_path):
+    path = tmp_path / "broker.pem"
+    expired = issue_certificate(CA, "broker", LOCAL_HOSTS, days=-1).pem
+    async with running_broker(TLS_LISTENER | store_file(path, expired.encode())) as running:
+        (problem,) = running.server.readiness_problems()
+        assert "the certificate of listener SSL expired" in problem
+        (tmp_path / "new").write_text(BROKER.pem)
+        (tmp_path / "new").replace(path)
+        await until(lambda: not running.server.readiness_problems())  # without a handshake
+        assert await presented_name(running) == "broker"
+
+
 @on_broker(TLS)
 async def test_only_loadable_stores_can_be_changed_dynamically(room):
     def alter(values, operation=0):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
@@ -14,10 +15,12 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
+from ottla.health import Problem
 from ottla.security.sasl.server import load_mechanisms
 
 if TYPE_CHECKING:
     from ottla.dialects.tls import TlsDialect
+    from ottla.security.tls.server import ServerTls
 
 
 class SecureListeners:
@@ -53,5 +56,12 @@ class SecureListeners:
 
         tls = ServerTls(self._broker.config, listener)
         self._broker.metadata.settings.watch(tls.configure)
+        self._broker.health.add_check(partial(self._check_certificate, listener.name, tls))
         self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
         return self.tls[listener.name]
+
+    def _check_certificate(self, name: str, tls: ServerTls) -> list[Problem]:
+        # Otherwise only a handshake reloads the stores, and a broker that is not ready may get none.
+        self._tls_workers.submit(tls, tls.context, lambda _: None)
+        message = tls.find_expiry_problem()
+        return [] if message is None else [Problem("certificate", f"listener {name}", message, is_outage=True)]

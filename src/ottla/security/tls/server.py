@@ -61,6 +61,13 @@ class ServerTls:
     def requires_client_certificate(self) -> bool:
         return self._context.verify_mode == ssl.CERT_REQUIRED
 
+    def find_expiry_problem(self) -> str | None:
+        """Return the cause and remedy if the certificate in use has expired."""
+        expiry = self.certificate.not_valid_after_utc
+        if expiry >= datetime.now(UTC):
+            return None
+        return f"the certificate of listener {self._listener.name} expired at {expiry}; replace its key store"
+
     def configure(self, config: BrokerConfig) -> None:
         """Use dynamically changed stores from the next handshake on."""
         self._properties = _tls_properties(config, self._listener)
