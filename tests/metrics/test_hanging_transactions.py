@@ -7,9 +7,10 @@ from click.testing import CliRunner
 
 from ottla.cli.commands.transactions import transactions
 from ottla.client import Admin, Producer, ProducerSettings
+from ottla.config.mirror_mark import MirrorMark
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
-from tests.support.batches import append_values
+from tests.support.batches import append_values, writable_batch
 
 
 async def run(server, *words):
@@ -55,3 +56,12 @@ async def test_a_tracked_transaction_hangs_once_it_has_outlived_every_timeout(tm
         await (await producer.send("orders", b"tracked"))
         await scrape(server)
         assert (await scrape(server))("ottla_hanging_transactions") == [1]
+
+
+@asynchronous
+async def test_an_open_transaction_in_a_mirror_does_not_hang(tmp_path):
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        await admin.create_topic("copy", configs={"ottla.mirror": MirrorMark("source", "topic").format()})
+        copied = writable_batch(b"open in the source", producer=(777, 2, 0), is_transactional=True)
+        server.broker.partition("copy", 0).append_copy(memoryview(copied), 1)
+        assert json.loads((await run(server, "find-hanging", "--json")).stdout) == []

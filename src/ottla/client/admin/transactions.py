@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from ottla.client.admin.configs import ConfigResource, describe_rows
 from ottla.client.admin.controller import call_all_brokers, named_error, only
 from ottla.client.admin.replicas import Replicas
 from ottla.client.cluster import Cluster
@@ -17,6 +18,7 @@ from ottla.client.validation import checked_arguments
 from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
 from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.list_transactions import ListTransactionsRequest, ListTransactionsResponse
@@ -163,7 +165,20 @@ class Transactions:
                 tracked.update((found.producer_id, *partition) for partition in found.partitions)
         suspects = {one for one in suspects if (one.producer_id, one.topic, one.partition) not in tracked}
         still_open = await self._open_in({TopicPartition(one.topic, one.partition) for one in suspects})
-        return sorted(suspects & still_open)  # the others ended normally in the meantime
+        suspects &= still_open  # the others ended normally in the meantime
+        mirrors = await self._mirrors_among({one.topic for one in suspects})
+        return sorted(one for one in suspects if one.topic not in mirrors)
+
+    async def _mirrors_among(self, topics: set[str]) -> set[str]:
+        """The coordinators of a mirror's transactions are in its source. Unreadable settings count as no mirror."""
+        if not topics:
+            return set()
+        from ottla.config.topic_settings import MIRROR  # clients otherwise need no table of settings
+
+        request = DescribeConfigsRequest(resources=describe_rows(list(map(ConfigResource.topic, topics)), [MIRROR]))
+        response = await self._cluster.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
+        rows = response.results
+        return {row.resource_name for row in rows for one in row.configs if one.name == MIRROR and one.value}
 
     async def _open_in(self, partitions: Iterable[TopicPartition]) -> set[HangingTransaction]:
         found: set[HangingTransaction] = set()
