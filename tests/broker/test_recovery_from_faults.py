@@ -14,7 +14,7 @@ from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.loop import DAY, HOUR, MINUTE
-from tests.simulation.model import Transaction
+from tests.simulation.model import Topic, Transaction
 from tests.simulation.scripted import simulated
 
 NO_DESCRIPTORS = OSError(errno.EMFILE, "Too many open files")
@@ -307,3 +307,24 @@ async def test_repairing_an_index_keeps_the_metadata_after_a_missing_segment(wor
     disk.write(first.removesuffix(".log") + ".index", b"invalid")
     assert repair_partition(disk, folder)
     assert later and all(map(disk.exists, later))
+
+
+@pytest.mark.parametrize("log_format", ["kafka", "jafka"])
+@simulated()
+async def test_no_record_is_acknowledged_before_the_slow_sync_of_its_topic_has_failed(world, client, log_format):
+    def fails_slowly(path):
+        if path == f"/data/__cluster_metadata-0/{0:020}.log" and next(failures, False):
+            world.threads.sleep(5)
+            return True
+        return False
+
+    failures, world.machine.disk.sync_fails = iter([True]), fails_slowly
+    creation = asyncio.create_task(Admin(world, "admin").create("t", 1, {"ottla.format": log_format}))
+    await asyncio.sleep(1)
+    (described,) = (await client.call("METADATA", topics=[{"name": "t"}])).topics
+    topic = Topic("t", described.topic_id, {"ottla.format": log_format})
+    world.model.grow(topic, 1)
+    with pytest.raises(KafkaStorageError):
+        await client.append(topic.partitions[0])
+    with pytest.raises(KafkaStorageError):
+        await creation

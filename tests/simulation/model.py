@@ -71,6 +71,10 @@ class Topic:
     def is_compacted(self):
         return "compact" in self.settings.get("cleanup.policy", "delete")
 
+    @property
+    def is_jafka(self):
+        return self.settings.get("ottla.format") == "jafka"
+
     def retention(self, unit):
         """Return the limit in `ms` or `bytes`, or None."""
         limit = self.settings.get(f"retention.{unit}", WEEK_MS if unit == "ms" else -1)

@@ -1,6 +1,8 @@
 """`simulated`: runs a scripted test on the simulation's broker, disk and clients."""
 
 import asyncio
+from functools import partial
+from inspect import Signature, signature
 
 from tests.simulation.audit import Auditor
 from tests.simulation.settings import SHARD_COUNTS
@@ -8,21 +10,22 @@ from tests.simulation.world import World
 
 
 def simulated(settings=None):
-    """Decorate `async def test(world, client)`. The broker is running, and the model checks every response."""
+    """Decorate `async def test(world, client, ...)`. The broker is running, and the model checks every response."""
 
     def decorate(test):
-        async def scenario(world):
+        async def scenario(world, **arguments):
             assert await world.machine.start() is None
-            await test(world, Auditor(world, "client"))
+            await test(world, Auditor(world, "client"), **arguments)
             world.device.heal()
             await asyncio.sleep(1)
             await world.machine.stop()
 
-        def run():
+        def run(**arguments):
             world = World(0, settings=dict.fromkeys(SHARD_COUNTS, 1) | (settings or {}), is_traced=True)
             world.has_metrics, world.device.block_bytes = False, 1
-            world.run(scenario)
+            world.run(partial(scenario, **arguments))
 
+        run.__signature__ = Signature(list(signature(test).parameters.values())[2:])  # for pytest's parameters
         return run
 
     return decorate

@@ -208,7 +208,7 @@ def test_a_deleted_topics_files_go_when_the_disk_knows_of_the_deletion(tmp_path:
     metadata = kept.manager.loader.open_metadata_log(kept.manager.directories[0], LogConfig(), 0)
     kept.manager.create(TP, TOPIC_ID, LogConfig(file_delete_delay_ms=0))
     metadata.append(make_batch(), leader_epoch=0)
-    faults.fails = lambda call, path: call == "sync_file" and path == metadata.active.file.path
+    faults.fails = lambda call, path: call == "sync" and path == metadata.active.file.path
     kept.manager.delete(TP)
     kept.advance(0.1)
     assert list(tmp_path.glob("*-delete"))

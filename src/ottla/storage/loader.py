@@ -22,6 +22,7 @@ from ottla.model import (
     METADATA_TOPIC_ID,
     TopicPartition,
 )
+from ottla.storage.flush.flusher import Flushable, Flusher
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
@@ -46,6 +47,7 @@ MANY_LOGS: Final = 256
 """Up to this many logs per directory are synced individually: syncing the volume also waits for other programs."""
 DEFERRED_BYTES: Final = 256 * 1024
 """The most data that a deferred recovery validates, since it runs on the event loop."""
+_METADATA: Final = TopicPartition(METADATA_TOPIC, 0)
 
 
 class LogLoader:
@@ -55,6 +57,7 @@ class LogLoader:
         "_context",
         "_deferred",
         "_expiration_ms",
+        "_flusher",
         "_recovery_threads",
         "_synced",
         "journals",
@@ -63,12 +66,18 @@ class LogLoader:
     )
 
     def __init__(
-        self, registry: PartitionRegistry, context: LogContext, config: BrokerConfig, journals: Journals
+        self,
+        registry: PartitionRegistry,
+        context: LogContext,
+        config: BrokerConfig,
+        journals: Journals,
+        flusher: Flusher,
     ) -> None:
         self.journals = journals
         self.registry = registry
         self.opened: dict[TopicPartition, PartitionLog] = {}
         self._context = context
+        self._flusher = flusher
         self._expiration_ms = config.integer("producer.id.expiration.ms")
         self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
         self._synced: set[LogDirectory] = set()
@@ -168,20 +177,16 @@ class LogLoader:
     def _open_log(self, partition: TopicPartition, location: PartitionLocation) -> PartitionLog:
         location.check_usable(partition)
         try:
-            if location.is_new:
-                self.unsynced_metadata()  # create nothing if the metadata log has failed
-                self.ensure_created(partition)
+            self.prepare_open(partition)
             log = self._load(partition, location, self._context.open_files)
         except KafkaStorageError as error:
             self.report_failed_open(partition, error, self.log)
             raise
         self._context.health.resolve("open", partition)
         location.is_clean = True
-        names = self.take_new_paths(partition)
+        names = self.take_new_paths(log)
         if names is not None:
             log.pending_flush.add_created(*names)
-            if self.unsynced_metadata()[0]:
-                log.unsynced_metadata = self.opened[TopicPartition(METADATA_TOPIC, 0)]
         self.opened[partition] = log
         return log
 
@@ -218,7 +223,7 @@ class LogLoader:
 
         No checkpoint lists it, so recovery validates all of it. If it ends before `log_start_offset`, it is reset.
         """
-        partition = TopicPartition(METADATA_TOPIC, 0)
+        partition = _METADATA
         path = directory.partition_path(partition)
         point = LoadPoint(directory.was_clean, 0, log_start_offset, ends_at_gap=True)
         is_new = not self._context.filesystem.exists(f"{path}/{PARTITION_METADATA}")
@@ -242,40 +247,46 @@ class LogLoader:
         if not self.registry.location(partition).is_obsolete:
             self._context.health.resolve("creation", partition)
 
-    def take_new_paths(self, partition: TopicPartition) -> tuple[Sequence[str], Sequence[str]] | None:
-        """Return, once, the files and directories that a new partition's first flush must sync.
+    def prepare_open(self, partition: TopicPartition) -> None:
+        """Create a new partition's directory. Raises `KafkaStorageError`, also if its topic may not be on disk."""
+        if self.registry.location(partition).is_new:
+            self._unsynced_metadata()
+            self.ensure_created(partition)
 
-        Raises `KafkaStorageError` if the metadata log has failed.
+    def take_new_paths(self, log: Flushable) -> tuple[Sequence[str], Sequence[str]] | None:
+        """Return, once, the files and directories that a new log's first flush must sync.
+
+        That flush also waits for the metadata log, because a topic must be durable before its records.
         """
-        location = self.registry.location(partition)
+        location = self.registry.location(log.partition)
         if not location.is_new:
             return None
-        files, directories = self.unsynced_metadata()
-        self.ensure_created(partition)
-        path = location.directory.partition_path(partition)
         location.is_new = False
-        return [*files, f"{path}/{PARTITION_METADATA}"], [*directories, path, location.directory.path]
+        log.prerequisite = self._unsynced_metadata()
+        path = location.directory.partition_path(log.partition)
+        return [f"{path}/{PARTITION_METADATA}"], [path, location.directory.path]
 
-    def unsynced_metadata(self) -> tuple[list[str], list[str]]:
-        """Return the metadata log's unsynced files and directories; usually there are none.
-
-        A topic's metadata must be durable before its records. Raises `KafkaStorageError` if the metadata log failed.
-        """
-        metadata = self.opened.get(TopicPartition(METADATA_TOPIC, 0))
+    def _unsynced_metadata(self) -> PartitionLog | None:
+        """Return the metadata log if it needs a flush. Raises `KafkaStorageError` if it has failed."""
+        metadata = self.opened.get(_METADATA)
         if metadata is not None and metadata.failure is not None:
-            raise metadata.failure.with_traceback(None)  # the topic may not be on disk
-        if metadata is None or not metadata.has_unflushed:
-            return [], []
-        unflushed = [segment for segment in metadata.segments if segment.next_offset >= metadata.flushed_offset]
-        return [segment.file.path for segment in unflushed], [metadata.directory]
+            raise metadata.failure.with_traceback(None)
+        return metadata if metadata is not None and metadata.has_unflushed else None
+
+    def after_metadata_flush(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the metadata written so far is durable: maybe at once, or never if the log fails."""
+        metadata = self.opened.get(_METADATA)
+        if metadata is None:
+            callback()
+        else:
+            self._flusher.after_flush(metadata, partial(_call_unless_failed, metadata, callback))
 
     def sync_metadata(self) -> None:
         """Make the metadata log durable on this thread. Raises `KafkaStorageError`, `OSError`."""
-        files, directories = self.unsynced_metadata()
-        for path in files:
-            self._context.filesystem.sync_file(path)
-        for path in directories:
-            self._context.filesystem.sync_directory(path)
+        metadata = self._unsynced_metadata()
+        if metadata is not None:
+            metadata.sync_now()
+            self._context.filesystem.sync_directory(metadata.directory)
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Apply a changed `producer.id.expiration.ms`."""
@@ -288,6 +299,11 @@ class LogLoader:
         now_ms = self._context.clock.wall_ms()
         for log in self.opened.values():
             log.producers.expire(now_ms)
+
+
+def _call_unless_failed(log: PartitionLog, callback: Callable[[], None]) -> None:
+    if log.failure is None:
+        callback()
 
 
 def _possible_damage(directory: LogDirectory) -> Damage:

@@ -224,13 +224,11 @@ class LogMaintenance:
         return None if shortest_ms == INT64_MAX else shortest_ms
 
     def _delete_due_files(self) -> None:
-        """Delete due files once the topic deletions are durable."""
-        paths = self._deletions.take_due()
-        try:
-            metadata_files, metadata_directories = self._logs.unsynced_metadata()
-        except KafkaStorageError:  # the metadata log needs a restart, which also finds these files
-            return
-        work = partial(remove_all, self._context.filesystem, paths, metadata_files, metadata_directories)
+        """Delete due files once the topic deletions are durable. If the metadata log fails, the next startup does."""
+        self._logs.after_metadata_flush(partial(self._delete_files, self._deletions.take_due()))
+
+    def _delete_files(self, paths: list[str]) -> None:
+        work = partial(remove_all, self._context.filesystem, paths)
         self._background.submit(work, partial(self._on_deleted, paths))
 
     def _on_deleted(self, paths: list[str], error: BaseException | None) -> None:

@@ -118,7 +118,7 @@ class LogManager:
         )
         self._background = BackgroundTasks(offload)
         journals = Journals(self._registry, self._context, self._background, config)
-        self.loader = LogLoader(self._registry, self._context, config, journals)
+        self.loader = LogLoader(self._registry, self._context, config, journals, self._flusher)
         self._creator = DirectoryCreator(self._registry, self._context)
         self._deletions = DeletionQueue(clock)
         self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context.retries)

@@ -132,7 +132,7 @@ class Client:
 
     def new_writes(self, partition, count=1, *, age_ms=0, producer=None, transaction=None):
         timestamp_ms = self.world.loop.wall_ms() - age_ms
-        keys = [b"%d" % self.random.randrange(6) for _ in range(count)]
+        keys = [None if partition.topic.is_jafka else b"%d" % self.random.randrange(6) for _ in range(count)]
         writes = [partition.new_write(timestamp_ms, key, producer, transaction) for key in keys]
         writes[0].is_tombstone = partition.topic.is_compacted and self.world.chance(0.2)
         return writes

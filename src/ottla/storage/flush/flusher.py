@@ -51,6 +51,7 @@ class FlushWork:
         "_new_files",
         "_replacements",
         "_side_files",
+        "callbacks",
         "end_offset",
         "lacks_replacement",
         "started_at",
@@ -63,6 +64,8 @@ class FlushWork:
         """Set only while flushes are observed."""
         self.lacks_replacement = False
         """True if an error prevented replacing a small file, which a later flush must retry."""
+        self.callbacks: list[Callable[[], None]] | None = None
+        """See `Flusher.after_flush`."""
         self._filesystem = filesystem
         self._files: list[tuple[SegmentFile, File]] = []
         self._new_files: list[str] = []
@@ -125,7 +128,7 @@ class FlushWork:
         for _, file in self._files:
             file.sync()
         for path in self._new_files + self._side_files:
-            with suppress(FileNotFoundError):  # such as a metadata segment that a snapshot has replaced
+            with suppress(FileNotFoundError):  # such as an index that retention has deleted
                 self._filesystem.sync_file(path)
         for path in self._directories:
             if synced is None or path not in synced:
@@ -147,6 +150,8 @@ class Flushable(Protocol):
 
     flush_state: int
     """Owned by the flusher; stored on the log so that scheduling needs no lookup."""
+    prerequisite: Flushable | None
+    """A log to flush before this one's next flush. If it fails, so does this one."""
 
     @property
     def partition(self) -> TopicPartition: ...
@@ -182,6 +187,7 @@ class Flusher:
     __slots__ = (
         "_begun",
         "_blocked",
+        "_callbacks",
         "_health",
         "_is_awaited",
         "_is_beginning",
@@ -221,6 +227,8 @@ class Flusher:
         """Flushes to retry after the current pause."""
         self._blocked: set[Flushable] = set()
         """The logs whose current flush had to be retried."""
+        self._callbacks: dict[Flushable, list[Callable[[], None]]] = {}
+        """Those that wait for a flush which has not begun."""
         self._pauses_left: int | None = None
         self._health = Health() if health is None else health
         self._is_awaited = is_awaited
@@ -237,6 +245,17 @@ class Flusher:
             self._enqueue(log)
         elif state == RUNNING:
             log.flush_state = RUNNING_AND_REQUESTED
+
+    def after_flush(self, log: Flushable, callback: Callable[[], None]) -> None:
+        """Call `callback` once everything appended to `log` so far is flushed or the log has failed, maybe at once.
+
+        Syncing its files separately would prove nothing: only one of two concurrent syncs may see a write error.
+        """
+        if log.failure is None and log.has_unflushed:
+            self._callbacks.setdefault(log, []).append(callback)
+            self.schedule(log)
+        else:
+            callback()
 
     def when_idle(self, callback: Callable[[], None]) -> None:
         """Call `callback` once no flush is scheduled or running, which may be immediately."""
@@ -282,19 +301,36 @@ class Flusher:
         if log.failure is not None:  # if it was deleted, its paths may now belong to another log
             self._set_idle(log)
             return None
+        if log.prerequisite is not None:
+            self.after_flush(log.prerequisite, partial(self._end_prerequisite, log, log.prerequisite))
+            return None
         try:
             work = log.begin_flush()
         except OSError as error:
             if self._pauses_left != 0 and not isinstance(error, FileNotFoundError):
                 self._try_again(log, partial(self._enqueue, log), error)
             else:
-                log.fail_flush(error)
-                self._set_idle(log)
+                self._fail(log, error)
             return None
         log.flush_state = RUNNING
+        if self._callbacks:
+            work.callbacks = self._callbacks.pop(log, None)
         if self.observer is not None:
             work.started_at = time.perf_counter()
         return work
+
+    def _end_prerequisite(self, log: Flushable, prerequisite: Flushable) -> None:
+        log.prerequisite = None
+        if prerequisite.failure is None:
+            self._enqueue(log)
+        else:
+            self._offload.call_soon(partial(self._fail, log, prerequisite.failure))
+
+    def _fail(self, log: Flushable, error: BaseException) -> None:
+        try:
+            log.fail_flush(error)
+        finally:
+            self._set_idle(log)
 
     def _run(self, log: Flushable, work: FlushWork) -> None:
         self._offload.submit(work.run, partial(self._finish, log, work))
@@ -311,6 +347,8 @@ class Flusher:
         try:
             log.end_flush(work, error)
         finally:  # callbacks may append or raise; flushing must continue
+            if work.callbacks is not None:
+                _call_all(work.callbacks)
             if log.flush_state == RUNNING_AND_REQUESTED and log.has_unflushed:
                 self._enqueue(log)
             else:
@@ -343,14 +381,19 @@ class Flusher:
         if self._pauses_left:
             self._pauses_left -= 1
         waiting, self._waiting = self._waiting, []
-        for flush in waiting:
-            flush()
+        _call_all(waiting)
 
     def _set_idle(self, log: Flushable) -> None:
         self._unblock(log)
         log.flush_state = IDLE
+        if self._callbacks:
+            _call_all(self._callbacks.pop(log, []))
         self.running -= 1
         if not self.running:
             waiting, self._when_idle = self._when_idle, []
-            for callback in waiting:
-                callback()
+            _call_all(waiting)
+
+
+def _call_all(callbacks: list[Callable[[], None]]) -> None:
+    for callback in callbacks:
+        callback()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from itertools import count
 
 from ottla.clock import Clock
@@ -50,18 +49,8 @@ class DeletionQueue:
         return due
 
 
-def remove_all(
-    filesystem: FileSystem, paths: Sequence[str], after: Sequence[str] = (), directories: Sequence[str] = ()
-) -> None:
-    """Delete files and directories, ignoring missing ones. Raises `OSError`.
-
-    The files in `after`, which record the deletion, and their `directories` are synced first.
-    """
-    for path in after:
-        with suppress(FileNotFoundError):  # a snapshot has replaced it
-            filesystem.sync_file(path)
-    for path in directories:
-        filesystem.sync_directory(path)
+def remove_all(filesystem: FileSystem, paths: Sequence[str]) -> None:
+    """Delete files and directories, ignoring missing ones. Raises `OSError`."""
     errors: list[OSError] = []
     for path in paths:
         try:

@@ -19,7 +19,7 @@ from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.health import Problem
 from ottla.model import TopicPartition
-from ottla.storage.flush.flusher import FlushWork
+from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.jafka.index import Flushed, Positions
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path
@@ -62,6 +62,7 @@ class JafkaLog(ABC):
         self._has_torn_end = False
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
+        self.prerequisite: Flushable | None = None
         self.unsynced_paths: tuple[Sequence[str], Sequence[str]] | None = None
         """Files and directories of a log that was just created, for its first flush to sync."""
         self._context = context

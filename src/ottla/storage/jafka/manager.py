@@ -101,7 +101,7 @@ class JafkaLogs:
         return log
 
     def _open(self, partition: TopicPartition, location: PartitionLocation) -> JafkaTopicLog:
-        self._loader.ensure_created(partition)
+        self._loader.prepare_open(partition)
         path = location.directory.partition_path(partition)
         try:
             log = JafkaTopicLog(
@@ -115,7 +115,7 @@ class JafkaLogs:
             )
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be opened: {error}") from error
-        log.unsynced_paths = self._loader.take_new_paths(partition)
+        log.unsynced_paths = self._loader.take_new_paths(log)
         location.is_clean = True
         return log
 

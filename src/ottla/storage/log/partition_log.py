@@ -33,7 +33,7 @@ from ottla.model import (
 from ottla.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.flush.failure_marker import keep_marking
-from ottla.storage.flush.flusher import FlushWork
+from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
@@ -94,11 +94,11 @@ class PartitionLog:
         "on_synced",
         "partition",
         "pending_flush",
+        "prerequisite",
         "producers",
         "rename_lock",
         "resume_writer",
         "truncated_bytes",
-        "unsynced_metadata",
     )
 
     def __init__(
@@ -127,6 +127,7 @@ class PartitionLog:
         self.flushed_offset = log_end_offset
         self.failure: KafkaStorageError | None = None
         self.flush_state = 0
+        self.prerequisite: Flushable | None = None
         self.last_timed_flush = context.clock.monotonic()
         """Monotonic time of the last flush triggered by `flush.ms`."""
         self.truncated_bytes = 0
@@ -137,8 +138,6 @@ class PartitionLog:
         """True while retention removes files; later segments must not be deleted or compacted before those."""
         self.on_roll: Callable[[Segment], None] | None = None
         """Called with each rolled segment, instead of writing a producer snapshot."""
-        self.unsynced_metadata: PartitionLog | None = None
-        """The metadata log, until the first flush of a log whose topic was not durable yet."""
         self.on_synced: Callable[[int], None] | None = None
         """Called on the flush thread with the durable offset, before tickets complete. May raise `OSError`."""
         self.is_moving = False
@@ -551,6 +550,17 @@ class PartitionLog:
             self.last_timed_flush = now
             self._context.schedule_flush(self)
 
+    def sync_now(self) -> None:
+        """Sync the unflushed segments on this thread, without completing tickets. Raises `OSError`."""
+        for segment in self._segments.all:
+            if segment.next_offset >= self.flushed_offset:
+                file = segment.file.get()
+                try:
+                    file.sync()
+                except OSError as error:  # a retry would wrongly succeed
+                    self.fail_flush(error)
+                    raise
+
     def begin_flush(self) -> FlushWork:
         """Lease the files needed to flush everything appended so far."""
         files = [segment.file for segment in self.pending_flush.rolled]
@@ -569,8 +579,6 @@ class PartitionLog:
         """Record the result of a flush, and publish what it covers."""
         work.release()
         self._flushing = None
-        if self.unsynced_metadata is not None:  # this flush synced its files, which proves nothing if it has failed
-            error, self.unsynced_metadata = error or self.unsynced_metadata.failure, None
         if error is not None:
             self.fail_flush(error)
             return
