@@ -233,6 +233,46 @@ def test_a_marker_that_compaction_removed_is_not_lost():
     assert (log.read_committed(), log.repair()) == (expected, "")
 
 
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_transaction_whose_batches_and_marker_were_removed_does_not_reopen(end):
+    log = SimulatedPartition(cleanup_policy=("compact",), delete_retention_ms=1, internal_segment_bytes=160)
+    log.append_transactional(1, bytes(80), key=b"a")
+    log.manager.log(TP).roll()
+    log.manager.delete_records(TP, 1)
+    log.advance(600)
+    log.end_transaction(1, commit=False)
+    for _ in range(8):
+        log.clock.advance(86_400)  # the producer expires
+        log.append(bytes(80), key=b"d")
+        log.advance(600)
+    assert log.locate(1) == log.locate(2)
+    expected = log.read_committed()
+    getattr(log, end)()
+    log.disk.remove("/data/recovery-point-offset-checkpoint")
+    for path in list(log.files(".snapshot"))[1:]:
+        log.disk.remove(path)
+    log.start()
+    assert log.read_committed() == expected != {}
+
+
+def test_a_marker_that_is_lost_after_retention_took_the_first_batch_exposes_nothing():
+    log = SimulatedPartition()
+    for _ in range(2):
+        log.append_transactional(1, b"aborted")
+        log.manager.log(TP).roll()
+    log.manager.delete_records(TP, 1)
+    log.advance(600)
+    log.end_transaction(1, commit=False)
+    log.manager.log(TP).roll()
+    log.append_transactional(1, b"committed")
+    log.end_transaction(1, commit=True)
+    log.stop()
+    log.disk.remove(log.locate(2)[0])
+    check_starts_offline(log)
+    log.repair()
+    assert log.read_committed() == {3: b"committed"}
+
+
 def test_a_batch_that_a_power_cut_took_before_a_roll_is_no_duplicate():
     log = SimulatedPartition()
     for sequence in range(2):

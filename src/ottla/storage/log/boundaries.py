@@ -1,19 +1,20 @@
-"""Finds transaction markers that were lost between two segments, as with a deleted or truncated file.
+"""Tells transaction markers that compaction removed from those that were lost with a deleted or truncated segment.
 
-Compaction leaves gaps there too, so missing offsets prove nothing. But it keeps a marker as long as any batch of its
+Both leave gaps, so missing offsets prove nothing. But it keeps a marker as long as any batch of its
 transaction, and the producer snapshot at the next segment's base offset shows which transactions had ended by then.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
 from ottla.errors import KafkaStorageError
+from ottla.records.batch import HEADER_BYTES, RecordBatch
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.producer_state import CorruptSnapshot, decode_snapshot
-from ottla.storage.log.segment import SNAPSHOT_SUFFIX, Segment, format_offset, walk_batches
+from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot
+from ottla.storage.log.segment import CURRENT_MAGIC, SNAPSHOT_SUFFIX, Segment, format_offset, walk_batches
 
 _POSITION_BYTES: Final = 4
 
@@ -31,6 +32,30 @@ def ends_early(filesystem: FileSystem, segment: Segment) -> bool:
         spans = walk_batches(file, position, segment.size_bytes)
         return all(span.last_offset + 1 < segment.next_offset for span in spans)
     return False  # corrupt, which is for the scrubber to report
+
+
+def skip_deleted_batches(producers: ProducerStates, segments: Sequence[Segment]) -> None:
+    """Let each open transaction begin at its first batch in `segments`, and forget those that have none.
+
+    A snapshot can list a transaction whose batches were deleted since, and then its marker too. Replay would never end
+    it. Raises `KafkaStorageError`, `OSError`.
+    """
+    for producer_id, first_offset in producers.open_transactions.items():
+        remaining = _find_transactional_batch(segments, producer_id, first_offset)
+        if remaining != first_offset:
+            producers.move_txn_start(producer_id, remaining)
+
+
+def _find_transactional_batch(segments: Sequence[Segment], producer_id: int, offset: int) -> int | None:
+    """Return the base offset of a producer's first transactional data batch from `offset` on."""
+    for segment in segments:
+        if segment.next_offset > offset:
+            for span in segment.batches_from(segment.position_of(offset) if offset > segment.base_offset else 0):
+                if span.magic >= CURRENT_MAGIC:
+                    batch = RecordBatch(segment.file.get().pread(HEADER_BYTES, span.position))
+                    if batch.producer_id == producer_id and batch.is_transactional and not batch.is_control:
+                        return span.base_offset
+    return None
 
 
 def ended_before(filesystem: FileSystem, directory: str, offset: int, first_offsets: Mapping[int, int]) -> list[int]:

@@ -339,6 +339,22 @@ class ProducerStates:
             return None
         return AbortedTxn(txn.producer_id, txn.first_offset, txn.last_offset, last_stable_offset)
 
+    @property
+    def open_transactions(self) -> dict[int, int]:
+        """A copy of the first offsets of the open transactions, by producer id."""
+        return dict(self._open_txns)
+
+    def move_txn_start(self, producer_id: int, first_offset: int | None) -> None:
+        """Let an open transaction begin at a later offset, or forget it."""
+        self._producers[producer_id].current_txn_first_offset = first_offset
+        del self._open_txns[producer_id]
+        if first_offset is not None:
+            self._open_txns[producer_id] = first_offset
+            self._sort_open_txns()
+
+    def _sort_open_txns(self) -> None:
+        self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
+
     def note_high_watermark(self, high_watermark: int) -> None:
         """Mark transactions as stable once their markers are below the high watermark."""
         for first_offset in [first for first, last in self._unstable_txns.items() if last < high_watermark]:
@@ -379,7 +395,7 @@ class ProducerStates:
             self._oldest_active_ms = min(self._oldest_active_ms, state.active_ms)
             if state.current_txn_first_offset is not None:
                 self._open_txns[state.producer_id] = state.current_txn_first_offset
-        self._open_txns = dict(sorted(self._open_txns.items(), key=lambda txn: txn[1]))
+        self._sort_open_txns()
 
     def _is_expiration_suspended(self) -> bool:
         clock, grace_ms = self._recovery_clock, min(self.expiration_ms, RECOVERY_GRACE_MS)

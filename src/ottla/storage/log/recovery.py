@@ -34,7 +34,7 @@ from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_space
-from ottla.storage.log.boundaries import ended_before, ends_early, snapshot_path
+from ottla.storage.log.boundaries import ended_before, ends_early, skip_deleted_batches, snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import (
     CORRUPT_MARKER,
@@ -410,6 +410,8 @@ class _Loader:
         for segment in segments:
             if segment.next_offset > from_offset:
                 self._replay(producers, segment, from_offset, None)
+        if any(from_offset < segment.base_offset for segment in self._segments[: slot + 1]):  # may be compacted
+            skip_deleted_batches(producers, segments)
 
     def _load_snapshot(self, producers: ProducerStates, end: int) -> int:
         """Load the latest valid snapshot at or below `end` and return its offset. Deletes corrupt ones."""
@@ -462,6 +464,8 @@ class _Loader:
             later = checked[index + 1 :]
             size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
             replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
+            if later:
+                skip_deleted_batches(self._producers, self._segments[: slot + index + 1])
             if segment.size_bytes < size_bytes:
                 self._truncate(segment, [] if segment.next_offset == following else later)
             elif later and segment.next_offset < following:
@@ -518,20 +522,18 @@ class _Loader:
                     producers = ProducerStates(_NEVER_MS)
                     self._load_producers(producers, slot)
                     self._replay(producers, segment, segment.base_offset, None)
+                    skip_deleted_batches(producers, self._segments[: slot + 1])
                     if problem := self._find_lost_marker(producers, segment.next_offset):
                         raise self._tail.corrupt(problem)
 
     def _find_lost_marker(self, producers: ProducerStates, following: int) -> str | None:
         """Describe a transaction that is open in `producers` and ended in the gap before a segment, if any."""
-        begun = {one.producer_id: first for one in producers if (first := one.current_txn_first_offset) is not None}
+        begun = producers.open_transactions
         for producer_id in ended_before(self._context.filesystem, self._directory, following, begun):
-            offset = begun[producer_id]
-            span = self._segments[self._first_from(offset)].locate(offset)
-            if span is not None and span.base_offset == offset:  # otherwise compaction may have removed all of it
-                return (
-                    f"records before segment {following} are missing, including the marker of the transaction of "
-                    f"producer {producer_id} from offset {offset}"
-                )
+            return (
+                f"records before segment {following} are missing, including the marker of the transaction of "
+                f"producer {producer_id} from offset {begun[producer_id]}"
+            )
         return None
 
     def _truncate(self, segment: Segment, later: list[Segment]) -> None:

@@ -105,8 +105,7 @@ class TailPolicy:
     @property
     def _can_skip_offsets(self) -> bool:
         """False if missing records could be a transaction marker, or state that a coordinator needs."""
-        has_open_transaction = any(state.current_txn_first_offset is not None for state in self._producers)
-        return not has_open_transaction and not self._partition.topic.startswith("__")
+        return not self._producers.open_transactions and not self._partition.topic.startswith("__")
 
     def skip_lost_end(self, active: Segment, leader_epoch: int) -> None:
         """Extend a log whose end is missing, as in an incomplete copy, so that no offset is reused."""
