@@ -2,6 +2,7 @@
 
 import errno
 import os
+from contextlib import suppress
 from functools import partial
 
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
@@ -28,6 +29,7 @@ class Device:
         self.journal_writes = []
         """The size of each write into an existing journal. They also count in `written_bytes`."""
         self.has_failed_sync = False
+        self.can_sync_volume = False
         self.triggers = {}
         """Functions to call just before the operations with these numbers."""
         self.heal()
@@ -154,6 +156,20 @@ class Disk(MemoryFileSystem):
         if self._does_sync_fail(path):
             raise self.device.error(errno.EIO, "sync_directory", path)
         super().sync_directory(path)
+
+    def sync_volume(self, path):
+        if not self.device.can_sync_volume:
+            return False
+        try:
+            self._open_for_sync("sync_volume", path)
+        except OSError:
+            return False
+        for inode in self._names.values():
+            inode.sync()
+        for directory in {os.path.dirname(change.path) for change in self._changes}:
+            with suppress(FileNotFoundError):
+                super().sync_directory(directory)
+        return True
 
     def boot_id(self):
         return str(self.device.boots)

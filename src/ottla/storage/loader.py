@@ -213,6 +213,7 @@ class LogLoader:
             location.acknowledged_offset,
             _possible_damage(location.directory),
             uses_resume_points=True,
+            is_cached=not location.directory.may_have_holes,
         )
         log = load_log(self._context, partition, directory, location.config, point, self._expiration_ms, open_files)
         self.journals.attach(log)
@@ -225,7 +226,9 @@ class LogLoader:
         """
         partition = _METADATA
         path = directory.partition_path(partition)
-        point = LoadPoint(directory.was_clean, 0, log_start_offset, ends_at_gap=True)
+        point = LoadPoint(
+            directory.was_clean, 0, log_start_offset, is_cached=not directory.may_have_holes, ends_at_gap=True
+        )
         is_new = not self._context.filesystem.exists(f"{path}/{PARTITION_METADATA}")
         try:
             if is_new:

@@ -31,6 +31,7 @@ from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
 from ottla.health import Problem
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.flush.failure_marker import write_file_again
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
@@ -318,8 +319,10 @@ def mark_deleted(
     """Rename the segments' files to `.deleted`, adding the new paths to `renamed`. Raises `OSError`.
 
     The syncs ensure that a power cut leaves no gap between segments, and no log without any. The producer snapshot
-    at `kept_offset`, where the remaining segments begin, is synced because it can no longer be rebuilt.
+    at `kept_offset`, where the remaining segments begin, is synced because it can no longer be rebuilt. An earlier
+    sync of it may have failed.
     """
+    write_file_again(filesystem, snapshot_path(directory, kept_offset))
     with suppress(FileNotFoundError):
         filesystem.sync_file(snapshot_path(directory, kept_offset))
     filesystem.sync_directory(directory)

@@ -20,6 +20,7 @@ from typing import Final
 from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.fs.files import File, FileSystem, is_out_of_space
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.retries import Retries
 
 MARK: Final = "flush-failed"
@@ -70,6 +71,8 @@ def rewrite_unflushed(filesystem: FileSystem, directory: str, log_paths: Sequenc
     affected = [path for (_, path), end in zip(log_paths, [*ends, last], strict=False) if end > flushed_offset]
     for path in affected:
         _copy(filesystem, path)
+    with suppress(FileNotFoundError):  # synced by a log's first flush
+        _copy(filesystem, f"{directory}/{PARTITION_METADATA}")
     filesystem.sync_directory(directory)
     filesystem.remove(mark)
     what = f"{len(affected)} segments from offset {flushed_offset} on"
@@ -84,6 +87,12 @@ def write_again(file: File, start: int, end: int) -> None:
     except OSError as error:
         if not is_out_of_space(error):  # a full copy-on-write file system must not prevent startup
             raise
+
+
+def write_file_again(filesystem: FileSystem, path: str) -> None:
+    """Call `write_again` for a whole file, if it exists."""
+    with suppress(FileNotFoundError), closing(filesystem.open(path)) as file:
+        write_again(file, 0, file.size())
 
 
 def _copy(filesystem: FileSystem, path: str) -> None:

@@ -35,7 +35,7 @@ from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.jafka import build_set, values_of
 from ottla.records.jafka_reading import Walked, count_records, fill_batch
-from ottla.storage.flush.failure_marker import MARK, keep_marking, rewrite_unflushed
+from ottla.storage.flush.failure_marker import MARK, keep_marking, rewrite_unflushed, write_again
 from ottla.storage.fs.files import is_out_of_space
 from ottla.storage.jafka.index import Flushed
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
@@ -149,6 +149,8 @@ class JafkaTopicLog(JafkaLog):
         """Count and index a segment's records after `known`. Returns the segment's end."""
         time_ms = self._context.filesystem.modified_ms(segment.path)
         if self._needs_sync:
+            if not self._may_have_holes:  # the killed process may have had no time to record a failed fsync
+                write_again(segment.file.get(), max(known.position - segment.start, 0), segment.size)
             segment.file.get().sync()
         position, kafka_offset = known.position, known.kafka_offset
         with suppress(CorruptMessage, InvalidRecord):

@@ -30,7 +30,7 @@ from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again
+from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_unflushed, write_again, write_file_again
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_space
@@ -62,7 +62,7 @@ from ottla.storage.log.segment import (
 )
 from ottla.storage.log.swap import finish_swaps
 from ottla.storage.log.tail import Damage, TailPolicy
-from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, CorruptCheckpoint
 
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 _INDEX_SUFFIXES: Final = (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX)
@@ -83,6 +83,8 @@ class LoadPoint(NamedTuple):
     """Like the recovery point, a lower bound on the durable records, but their indexes may be out of date."""
     damage: Damage = Damage.ANY
     uses_resume_points: bool = False
+    is_cached: bool = False
+    """True without a reboot since the crash: the page cache may still hold what a failed fsync did not write."""
     ends_at_gap: bool = False
     """Truncate at offsets that are missing above the log start. The caller has checked that nothing durable follows."""
 
@@ -229,7 +231,8 @@ class _Loader:
         """Correct the checkpointed state for known corruption or a failed flush."""
         if CORRUPT_MARKER in self._names:
             durable_offset = max(point.durable_offset, read_marked_offset(self._context.filesystem, self._directory))
-            return LoadPoint(False, 0, point.log_start_offset, acknowledged_offset=durable_offset, damage=Damage.NONE)
+            validating = LoadPoint(False, 0, point.log_start_offset, is_cached=point.is_cached)
+            return validating._replace(acknowledged_offset=durable_offset, damage=Damage.NONE)
         if point.is_clean:
             return point._replace(damage=Damage.NONE)
         return point._replace(damage=Damage.ANY) if MARK in self._names else point
@@ -480,15 +483,20 @@ class _Loader:
                 self._replace_snapshot(following)
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
-            if not is_on_disk and point.damage is Damage.NONE and self._context.syncs_appends:
-                self._write_unflushed_again(point.durable_offset)
+            if point.is_cached and self._context.syncs_appends and MARK not in self._names:
+                self._write_unflushed_again(max(point.durable_offset, point.log_start_offset))
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._write_epochs(self._epochs.store)
 
     def _write_unflushed_again(self, durable_offset: int) -> None:
-        """The killed process may have had no time to record that its last fsync failed."""
+        """The killed process may have had no time to record that its last fsync failed.
+
+        After a sync of the volume, these writes wait for the log's next flush, which precedes any acknowledgement.
+        """
         resume = self._resume
+        if self._segments[-1].next_offset > durable_offset:
+            write_file_again(self._context.filesystem, f"{self._directory}/{PARTITION_METADATA}")
         for segment in self._segments[self._first_from(max(durable_offset, resume.base_offset if resume else 0)) :]:
             if segment.next_offset > durable_offset:
                 start = segment.position_of(durable_offset) if durable_offset > segment.base_offset else 0
