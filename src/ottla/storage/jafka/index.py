@@ -44,7 +44,11 @@ class Positions:
         self._offsets = array("Q")
         self._times = array("Q")
         if filesystem.exists(self._path):
-            self._read()
+            try:
+                self._read()
+            except OSError:
+                self.close()
+                raise
 
     def _read(self) -> None:
         data = self._file.get().pread(self._file.get().size(), 0)

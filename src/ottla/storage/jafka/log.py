@@ -71,9 +71,14 @@ class JafkaLog(ABC):
         self._unflushed_messages = 0
         self._is_directory_dirty = False
         self._positions = Positions(context.filesystem, context.open_files, directory)
-        self._segments = self._find_segments()
-        self.readable = self._find_end()
-        """The end and time of the last flush."""
+        self._segments: list[JafkaSegment] = []
+        try:
+            self._find_segments()
+            self.readable = self._find_end()
+            """The end and time of the last flush."""
+        except (OSError, KafkaStorageError):
+            self._close_files()
+            raise
         self.next_kafka_offset = self.readable.kafka_offset
         """The Kafka offset of the next appended record."""
         self._flushing = self.readable
@@ -91,15 +96,16 @@ class JafkaLog(ABC):
     def _before_truncation(self, segments: Sequence[JafkaSegment], position: int) -> None:
         """Raise `CorruptLog` unless recovery may remove everything from a position in the first of `segments` on."""
 
-    def _find_segments(self) -> list[JafkaSegment]:
+    def _find_segments(self) -> None:
         filesystem = self._context.filesystem
         starts = find_starts(filesystem, self._directory)
         segments = [self._segment(start, filesystem.size(self._path(start))) for start in starts]
         if not segments:
             segments = [self._make_segment(self._positions.last.position if self._positions else 0)]
-        return self._drop_after_gap(segments)
+        self._segments = segments
+        self._drop_after_gap(segments)
 
-    def _drop_after_gap(self, segments: list[JafkaSegment]) -> list[JafkaSegment]:
+    def _drop_after_gap(self, segments: list[JafkaSegment]) -> None:
         """Delete unindexed segments after a gap: a new file can survive a crash that loses earlier unsynced data."""
         for index in range(1, len(segments)):
             if segments[index - 1].end != segments[index].start:
@@ -109,8 +115,8 @@ class JafkaLog(ABC):
                 for segment in segments[index:]:
                     self._remove(segment)
                 self._sync_directory()
-                return segments[:index]
-        return segments
+                del segments[index:]
+                return
 
     def _path(self, start: int) -> str:
         return segment_path(self._directory, start)
@@ -352,13 +358,14 @@ class JafkaLog(ABC):
     def close(self) -> None:
         """Close the files. The data must be flushed already. Raises `OSError`."""
         self._trim()
-        for segment in self._segments:
-            segment.file.retire()
-        self._positions.close()
+        self._close_files()
 
     def discard(self, error: KafkaStorageError) -> None:
         """Close a log that is being deleted, so that no flush touches its files."""
         self.failure = error
+        self._close_files()
+
+    def _close_files(self) -> None:
         for segment in self._segments:
             segment.file.retire()
         self._positions.close()
