@@ -10,11 +10,14 @@ import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.jafka.index import ENTRY_BYTES
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.testing.clock import START_WALL_MS, ManualClock
+from ottla.testing.faults import Faults, FaultyFileSystem
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import FailingFileSystem, make_host
-from tests.storage.jafka.harness import SMALL, open_copy, segments
+from tests.storage.jafka.harness import SMALL, open_copy, open_topic_log, segments
 
 ENTRY = bytes(100)
 
@@ -209,6 +212,32 @@ def test_flushes_are_remembered_as_long_as_they_tell_something(tmp_path: Path) -
     assert (tmp_path / "jafka.positions").stat().st_size <= 28 * 12
     assert again.positions_before(22_000, 3) == before
     assert (again.readable_end, again.next_kafka_offset) == (4200, 42)
+
+
+def test_the_index_of_a_mirror_shrinks_with_retention(tmp_path):
+    host, offload = make_host(fsync=True)
+    log = open_copy(tmp_path, SMALL, host=host, config=LogConfig(retention_bytes=600))
+    for number in range(43):
+        append(log)
+        if number == 42:
+            log.apply_retention()
+        offload.run_all()
+    assert (tmp_path / "jafka.positions").stat().st_size <= 5 * ENTRY_BYTES
+    again = open_copy(tmp_path, SMALL)
+    assert (again.start, again.readable_end, again.next_kafka_offset) == (log.start, 4300, 43)
+
+
+@pytest.mark.parametrize("open_log", [open_copy, open_topic_log])
+@pytest.mark.parametrize("call", ["pread", "rename"])
+def test_a_log_that_cannot_be_opened_leaves_no_file_open(tmp_path, open_log, call):
+    if call == "pread":
+        open_log(tmp_path).close()
+    faults = Faults(Random(0))
+    faults.fails = lambda name, _: name == call
+    host = make_host(filesystem=FaultyFileSystem(LocalFileSystem(), faults))[0]
+    with pytest.raises(OSError):
+        open_log(tmp_path, host=host)
+    assert host.open_files.count == 0
 
 
 @pytest.mark.parametrize("seed", range(50))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 
 from ottla.config.log_config import LogConfig
@@ -42,6 +43,7 @@ class JafkaMirror(JafkaLog):
         self._first_kafka_offset = kafka_offset
         self._index_error: OSError | None = None
         """Why the last flush could not append its index entry."""
+        self._has_old_entries = False
         super().__init__(context, partition, directory, config, settings)
 
     def _find_end(self) -> Flushed:
@@ -55,20 +57,23 @@ class JafkaMirror(JafkaLog):
         self._truncate(found.position)
         if self._segments[-1].end != found.position:
             raise KafkaStorageError(f"{self._segments[-1].path} ends at {end}, and the log at {found.position}")
-        self._forget_old_entries()
+        if 2 * len(needed := self._needed_entries()) < len(positions):
+            positions.keep(needed)
         self._is_directory_dirty = True  # the last shutdown may have been unclean
         return found
 
-    def _forget_old_entries(self) -> None:
-        """Keep only the entries at segment ends and the last one, if that halves the index."""
-        positions = self._positions
-        reached = (positions.reaching(segment.end) for segment in self._segments)
-        kept = sorted({*(entry for entry in reached if entry is not None), positions.last})
-        if 2 * len(kept) < len(positions):
-            positions.keep(kept)
+    def _needed_entries(self) -> list[Flushed]:
+        """Return the entries at segment ends and the last one."""
+        reached = (self._positions.reaching(segment.end) for segment in self._segments)
+        return sorted({*(entry for entry in reached if entry is not None), self._positions.last})
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
         """Sync the messages, then append and sync their index entry."""
+        if self._has_old_entries:
+            self._is_directory_dirty = True
+            with suppress(OSError):  # the next flush retries
+                self._positions.keep(self._needed_entries())
+                self._has_old_entries = False
         work = super()._new_work(files)
         if self._flushing.position != self._positions.last.position:
             index_file = self._positions.file
@@ -108,4 +113,5 @@ class JafkaMirror(JafkaLog):
         """Allow it: the records are still in the Kafka log."""
 
     def _drop_index_before(self, position: int) -> None:
-        """Do nothing: the next startup drops obsolete entries."""
+        """Leave it to the next flush: a running one may be appending to the index."""
+        self._has_old_entries = True
