@@ -138,7 +138,7 @@ class Auditor(Admin):
         kept = ["-stray/", *(f"/{problem.subject}/" for problem in problems if problem.kind == "stray-log")]
         obsolete = [path for path in paths if OBSOLETE_FILE.search(path) and not any(one in path for one in kept)]
         require(not obsolete, "obsolete files", obsolete)
-        directories = {path.split("/")[2] for path in paths if path.endswith(".log")}
+        directories = {path.split("/")[2] for path in paths if path.endswith((".log", ".jafka"))}
         orphans = {name for name in directories if name[0] != "_"} - set(map(str, self.model.partitions()))
         if orphans and self.world.machine.starts > 1:  # a log that startup finds without a topic is reported and kept
             reported = {problem.subject for problem in problems}

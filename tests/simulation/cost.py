@@ -63,7 +63,7 @@ async def share_delivery(world, auditor, partition):
 
 
 async def new_topic(world, auditor, partition):
-    topic = await auditor.create(f"cost{next(world.model.serials)}", 1, {})
+    topic = await auditor.create(f"cost.{next(world.model.serials)}", 1, {})
     await auditor.append(topic.partitions[0])
     await auditor.find_coordinator(GROUP, "cost")
     await auditor.commit_offset("cost", topic.partitions[0])

@@ -29,7 +29,7 @@ class Device:
         self.journal_writes = []
         """The size of each write into an existing journal. They also count in `written_bytes`."""
         self.has_failed_sync = False
-        self.can_sync_volume = False
+        self.can_sync_volume = random.random() < 0.4
         self.triggers = {}
         """Functions to call just before the operations with these numbers."""
         self.heal()
@@ -37,6 +37,8 @@ class Device:
     def heal(self):
         self.capacity_bytes = self.max_open_files = None
         self.error_rate = self.sync_error_rate = 0
+        self.after_failed_sync = None
+        """A function to call just before the operation that follows a failed sync."""
         self.triggers.clear()
 
     def error(self, number, operation, path):
@@ -192,6 +194,8 @@ class Disk(MemoryFileSystem):
         if fails:
             device.has_failed_sync = True
             device.trace(f"disk: failed fsync of {path}")
+            if device.after_failed_sync is not None:
+                device.triggers[device.operations + 1] = device.after_failed_sync
         return fails
 
     def _allocated_bytes(self, inode):

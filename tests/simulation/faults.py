@@ -78,6 +78,8 @@ class Faults:
 
     def failed_fsync(self):
         self._device.sync_error_rate = self._random.choice((0.03, 0.3))
+        if self.kill in self._kinds and self._world.chance(0.5):  # before the broker can record the failure
+            self._device.after_failed_sync = self.kill
 
     def slow_disk(self):
         self._world.threads.slowest_seconds = self._random.choice((0.5, 5, 40))

@@ -15,7 +15,7 @@ from tests.simulation.clients.consumers import (
     StreamsMember,
     any_member,
 )
-from tests.simulation.clients.producers import Producer, TransactionalProducer
+from tests.simulation.clients.producers import PlainProducer, Producer, TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
@@ -25,7 +25,7 @@ from tests.simulation.loop import DAY, HOUR
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts
-from tests.simulation.settings import topic_settings
+from tests.simulation.settings import JAFKA_TOPIC, topic_settings
 
 DRILLS = {
     power_cuts: 0.04,
@@ -57,8 +57,8 @@ class Scenario:
     async def run(self):
         world, auditor = self.world, self.auditor
         _require_started(await world.machine.start())
-        for name in TOPIC_NAMES[:2]:
-            await auditor.create(name, self.random.randint(1, 3), topic_settings(self.random))
+        for name in [JAFKA_TOPIC] * world.has_jafka_topic + list(TOPIC_NAMES[:2]):
+            await auditor.create(name, self.random.randint(1, 3), topic_settings(self.random, name))
         for _ in range(self.random.randint(2, 4)):
             await self._episode()
             await self._idle()
@@ -91,6 +91,7 @@ class Scenario:
     async def _episode(self):
         world, auditor = self.world, self.auditor
         admin, clients = Admin(world, "admin"), self._choose_clients()
+        clients += [PlainProducer(world, "plain")] * world.has_jafka_topic
         groups = [self._choose_group(kind) for kind in (*MEMBERS, "share") if world.chance(0.25)]
         members = [member for group in groups for member in group.members]
         self.faults.victims = clients + members

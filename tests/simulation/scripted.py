@@ -22,7 +22,8 @@ def simulated(settings=None):
 
         def run(**arguments):
             world = World(0, settings=dict.fromkeys(SHARD_COUNTS, 1) | (settings or {}), is_traced=True)
-            world.has_metrics, world.device.block_bytes = False, 1
+            world.has_metrics = world.has_jafka_topic = world.device.can_sync_volume = False
+            world.device.block_bytes = 1
             world.run(partial(scenario, **arguments))
 
         run.__signature__ = Signature(list(signature(test).parameters.values())[2:])  # for pytest's parameters

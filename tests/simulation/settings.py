@@ -16,6 +16,7 @@ BROKER = {
     "ottla.flush.policy": ("fsync", "os"),
     "ottla.journal.bytes": (0, 32_768, 32_768, 65_536),
     "log.dirs": ("/data", "/data,/more"),
+    "ottla.jafka.file.size": (40, 200),
     "log.roll.ms": (10_000, HOUR * 1000),
     "log.retention.check.interval.ms": (7_000, 30_000),
     "log.flush.offset.checkpoint.interval.ms": (5_000,),
@@ -42,6 +43,8 @@ TOPIC = {
     "message.timestamp.type": ("CreateTime", "LogAppendTime"),
     "compression.type": ("producer", "gzip"),
 }
+JAFKA_TOPIC = "j"
+JAFKA = {"retention.ms": TOPIC["retention.ms"], "retention.bytes": (-1, 300)}
 
 
 def choose(random, options):
@@ -54,5 +57,7 @@ def broker_settings(random):
     return REQUIRED | dict.fromkeys(SHARD_COUNTS, random.choice((1, 2, 4))) | choose(random, BROKER)
 
 
-def topic_settings(random):
+def topic_settings(random, name=None):
+    if name == JAFKA_TOPIC:
+        return {"ottla.format": "jafka"} | choose(random, JAFKA)
     return {} if random.random() < 0.2 else choose(random, TOPIC)

@@ -28,6 +28,7 @@ class World:
         """Of all responses, to show that a replay is exact."""
         self.settings = broker_settings(self.random) if settings is None else REQUIRED | settings
         self.has_metrics = self.chance(0.4)  # they disable the fast paths, and a scrape opens every log
+        self.has_jafka_topic = self.chance(0.3)
         self.response_loss_rate = 0
         self.excluded = ()
         """The names of the faults and drills that this run leaves out."""
@@ -74,6 +75,8 @@ class World:
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
         }
+        if self.device.can_sync_volume:  # recover as with hundreds of logs
+            replacements |= {"ottla.storage.loader.MANY_LOGS": 1, "ottla.storage.journal.replay._MANY_SEGMENTS": 1}
         with ExitStack() as stack:
             for target, replacement in replacements.items():
                 stack.enter_context(patch(target, replacement))

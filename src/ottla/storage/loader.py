@@ -43,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 RECOVERY_OPEN_FILES: Final = 16
 """The limit on open segment files of one log during recovery."""
-MANY_LOGS: Final = 256
+MANY_LOGS = 256  # not `Final`, which compilation would inline: the simulation lowers it
 """Up to this many logs per directory are synced individually: syncing the volume also waits for other programs."""
 DEFERRED_BYTES: Final = 256 * 1024
 """The most data that a deferred recovery validates, since it runs on the event loop."""

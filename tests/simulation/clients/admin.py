@@ -4,7 +4,7 @@ from ottla import errors
 from tests.simulation.clients.client import Client, topics_field
 from tests.simulation.model import Topic
 from tests.simulation.network import check
-from tests.simulation.settings import TOPIC, topic_settings
+from tests.simulation.settings import JAFKA_TOPIC, TOPIC, topic_settings
 
 TOPIC_RESOURCE = 2
 TOPIC_NAMES = ("a", "b", "c")
@@ -22,11 +22,11 @@ class Admin(Client):
     PAUSE_SECONDS = 6
 
     async def step(self):
-        name = self.random.choice(TOPIC_NAMES)
+        name = self.random.choice((*TOPIC_NAMES, JAFKA_TOPIC) if self.world.has_jafka_topic else TOPIC_NAMES)
         topic = self.model.topics.get(name)
         if topic is None:
-            await self.retry(self.create, name, self.random.randint(1, 3), topic_settings(self.random))
-        elif self.world.chance(0.25) and len(self.model.topics) > 1:
+            await self.retry(self.create, name, self.random.randint(1, 3), topic_settings(self.random, name))
+        elif self.world.chance(0.25) and self.model.topics.keys() - {name, JAFKA_TOPIC}:
             await self.retry(self.delete, topic)
         elif self.world.chance(0.2):
             await self.retry(self.grow, topic)

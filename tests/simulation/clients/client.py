@@ -38,6 +38,7 @@ class Client:
     RESETTING_ERRORS = ()
     """Errors after which the application starts again. Any other that is not retriable is a violation."""
     PAUSE_SECONDS = 4
+    USES_JAFKA_TOPIC = True
 
     def __init__(self, world, name):
         self.world = world
@@ -124,7 +125,7 @@ class Client:
 
     def choose_partition(self):
         """Prefer the first partitions, so that the others are first used late."""
-        partitions = self.model.partitions()
+        partitions = [one for one in self.model.partitions() if self.USES_JAFKA_TOPIC or not one.topic.is_jafka]
         return partitions[int(len(partitions) * self.random.random() ** 2)]
 
     async def find_coordinator(self, key_type, key):

@@ -1,4 +1,4 @@
-"""Idempotent and transactional producers."""
+"""Plain, idempotent and transactional producers."""
 
 import asyncio
 from collections import Counter
@@ -11,12 +11,25 @@ from tests.simulation.clients.client import GROUP, TRANSACTION, Client, check_ex
 from tests.simulation.loop import DAY
 from tests.simulation.model import Transaction, require
 from tests.simulation.network import check
+from tests.simulation.settings import JAFKA_TOPIC
+
+
+class PlainProducer(Client):
+    """Has no producer id, and so never retries. It is the only one that a topic in Jafka's format accepts."""
+
+    RESETTING_ERRORS = (errors.InvalidTimestamp,)
+    PAUSE_SECONDS = 2
+
+    async def step(self):
+        partitions = self.model.partitions(JAFKA_TOPIC) or [self.choose_partition()]
+        await self.append(self.random.choice(partitions), self.random.randint(1, 3))
 
 
 class Producer(Client):
     """Pipelines batches and retries them until they are acknowledged."""
 
     RESETTING_ERRORS = (errors.OutOfOrderSequenceNumber, errors.InvalidTimestamp)
+    USES_JAFKA_TOPIC = False
 
     def reset(self):
         self.identity = None
