@@ -126,6 +126,8 @@ class LocalEngine:
         self._is_recovered = True
         self._metadata.settings.watch(self._apply_settings)
         self._metadata.register(self._identity(self._meta, listeners))
+        if self._metadata_log.was_cut and not self._is_read_only:
+            self._skip_lost_ids()
         if foreign := self._log.foreign_logs():
             self._adopt_jafka_logs(foreign)
         self._metadata.watch_snapshot_age(self._timers, self._clock)
@@ -281,6 +283,12 @@ class LocalEngine:
             listeners=listeners,
             rack=self._config.rack,
         )
+
+    def _skip_lost_ids(self) -> None:
+        from ottla.engines.lost_ids import skip_lost_ids  # rarely needed
+
+        skip_lost_ids(self._metadata)
+        self._metadata_log.forget_cut()
 
     def _adopt_jafka_logs(self, logs: Sequence[TopicPartition]) -> None:
         from ottla.broker.adapters.jafka_topics import take_over  # rarely needed

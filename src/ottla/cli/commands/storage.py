@@ -22,10 +22,12 @@ from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, Dire
 from ottla.storage.partitions.location import read_recovery_points
 from ottla.storage.tools.completeness import find_missing
 from ottla.storage.tools.dump import Row
+from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.inspection import describe_directory, partition_directories
 from ottla.storage.tools.ownership import keeping_owner
 from ottla.storage.tools.repair import partition_of, repair_partition
-from ottla.storage.tools.verify import Finding, verify_partition
+from ottla.storage.tools.repair_metadata import plan_metadata_repair
+from ottla.storage.tools.verify import verify_partition
 
 _IN_USE_HINT = "stop the broker first"
 
@@ -112,8 +114,9 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
         for path in paths:
             partition = partition_of(path)
             try:
-                if partition.topic == METADATA_TOPIC and not cut_metadata:
-                    _check_metadata(filesystem, path)
+                lost_topics = []
+                if partition.topic == METADATA_TOPIC:
+                    lost_topics = _check_metadata(filesystem, directory, path, may_cut=cut_metadata)
                 durable_offset = max(durable_offsets.get(partition, 0), journaled_offsets.get(partition, 0))
                 findings += repair_partition(
                     filesystem,
@@ -122,7 +125,9 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
                     was_clean=was_clean,
                     was_running=_was_running(directory),
                     is_dry_run=dry_run,
+                    cuts_metadata=cut_metadata,
                 )
+                findings += lost_topics
             except (KafkaStorageError, OSError) as error:
                 errors.append(f"{path} was not repaired: {error}")
     _print_findings(findings, as_json)
@@ -149,19 +154,33 @@ def _replay_journal(filesystem: FileSystem, directory: Path) -> tuple[list[Findi
     return findings, replayed.end_offsets
 
 
-def _check_metadata(filesystem: FileSystem, path: str) -> None:
-    if any(finding.loses_bytes for finding in verify_partition(filesystem, path)):
+def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_cut: bool) -> list[Finding]:
+    """Return the topics that repairing the metadata log loses. Raises `KafkaStorageError` if it must not be cut."""
+    from ottla.engines.lost_topics import find_lost_topics  # imports much of the broker
+
+    plan = plan_metadata_repair(filesystem, path)
+    if plan.cause is None:
+        return []
+    if not plan.end_offset and plan.known_end_offset:
         raise KafkaStorageError(
-            "it is corrupt, and truncating it would lose topics and settings; "
+            f"{plan.cause}, and no snapshot replaces the start of the log, so a cut would leave no metadata; "
+            "restore it from a backup, or begin with an empty directory"
+        )
+    if not may_cut:
+        raise KafkaStorageError(
+            f"{plan.cause}, and truncating it would lose topics and settings; "
             "restore it from a backup, or see --cut-metadata"
         )
+    return list(find_lost_topics(filesystem, str(directory), plan))
 
 
 def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
     from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
 
     expected = read_expected_logs(filesystem, str(directory))
-    if expected is None:
+    if expected is None and filesystem.exists(str(directory / f"{METADATA_TOPIC}-0")):
+        say(f"{directory} has no readable cluster metadata, so missing partitions may go unnoticed")
+    elif expected is None:
         say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
     return list(find_missing(filesystem, str(directory), expected))
 

@@ -9,7 +9,8 @@ Invariants:
 * The latest snapshot and the log after it are kept; earlier records are never read. Older snapshots, and the segments
   before the oldest remaining one, expire by `metadata.max.retention.*`.
 * Recovery truncates only unacknowledged data: anything above the `recovery_point` or, if Kafka wrote last, a torn final
-  write. Other corruption fails startup, because truncating would lose whole topics.
+  write. Other corruption fails startup, because truncating would lose whole topics. So do missing records above the
+  latest snapshot, also after a clean shutdown.
 * `check` and `load` modify nothing.
 * Voter records are copied unchanged into new snapshots.
 """
@@ -19,6 +20,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from ottla.clock import Clock
@@ -32,8 +34,8 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
 from ottla.storage.flush.failure_marker import MARK
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, RecoveryPoint
-from ottla.storage.kraft.segments import Corruption, MetadataSegments
+from ottla.storage.kraft.recovery_point import MetadataRecoveryPoint, read_durable_offset
+from ottla.storage.kraft.segments import CUT_MARKER, Corruption, MetadataSegments
 from ottla.storage.kraft.snapshots import (
     ControlBodies,
     MetadataSnapshots,
@@ -185,9 +187,22 @@ class MetadataLog:
         )
 
     @property
+    def was_cut(self) -> bool:
+        """True if a repair has discarded records since the last `forget_cut`."""
+        return self._filesystem.exists(f"{self._path}/{CUT_MARKER}")
+
+    def forget_cut(self) -> None:
+        """Needs no sync, because handling a cut twice is harmless. Raises `OSError`."""
+        self._filesystem.remove(f"{self._path}/{CUT_MARKER}")
+
+    @property
     def _log(self) -> PartitionLog:
         assert self._opened is not None, "the metadata log is not open"
         return self._opened
+
+    @property
+    def _snapshot_offset(self) -> int:
+        return max((snapshot.end_offset for snapshot in self._snapshots.find_all()), default=0)
 
     @property
     def _quorum_state_path(self) -> str:
@@ -207,7 +222,7 @@ class MetadataLog:
         self._snapshots.write(SnapshotId(0, 0), records, contained_ms=now_ms, now_ms=now_ms)
 
     def check(self) -> None:
-        """Verify that the log can be loaded, without modifying it.
+        """Find where recovery may truncate the log, without modifying it. `load` verifies the records before that.
 
         Raises:
             KafkaStorageError: The log is corrupt.
@@ -215,10 +230,11 @@ class MetadataLog:
             CorruptQuorumState: `quorum-state` is invalid.
         """
         read_quorum_state(self._filesystem, self._quorum_state_path)
-        if not self.directory.was_clean:
-            self._check_corruption()
-        if not self._snapshots.find_all() and not self._segments.size_bytes:
+        if not self._snapshot_offset and not self._segments.size_bytes:
             self._check_no_partitions()
+        if not self.directory.was_clean:
+            with _with_remedy():
+                self._check_corruption()
         self._is_checked = True
 
     def open(self, config: LogConfig) -> None:
@@ -226,9 +242,7 @@ class MetadataLog:
         if not self._is_checked:
             self.check()
         self._snapshots.remove_unfinished()
-        snapshots = self._snapshots.find_all()
-        start = snapshots[-1].end_offset if snapshots else 0
-        self._opened = self._manager.loader.open_metadata_log(self.directory, config, start)
+        self._opened = self._manager.loader.open_metadata_log(self.directory, config, self._snapshot_offset)
         self._corruption = None  # recovery truncated it
         if self._loaded_end not in (None, self.next_offset):
             raise KafkaStorageError(
@@ -270,34 +284,38 @@ class MetadataLog:
 
     def _check_corruption(self) -> None:
         """Raise `KafkaStorageError` for corruption that recovery would mistake for a torn tail."""
-        point = self._find_recovery_point()
-        snapshots = self._snapshots.find_all()
-        snapshot_offset = snapshots[-1].end_offset if snapshots else 0
+        snapshot_offset = self._snapshot_offset
         good = self._segments.find_valid_prefix(snapshot_offset)
         end = max(good.end_offset, snapshot_offset)
         found: str | None = None
         if good.corruption is not None:
-            found = f"{self._segments.path(good.corruption.base_offset)} is corrupt at byte {good.corruption.position}"
-            if good.corruption.is_inside and (point is None or not self._may_have_holes):
+            found = self._segments.describe(good.corruption, end)
+            if good.corruption.is_inside and not (self._may_have_holes and self._has_recovery_point):
                 raise KafkaStorageError(f"{found}, before its end")
-        if point is not None and end < point.offset:
-            raise KafkaStorageError(
-                f"{found or self._path + ' is truncated'}: it has records up to offset {end}, and those up to "
-                f"{point.offset} were on disk; restore them"
-            )
+        self._check_end(end, found)
         if found is not None:
             _log.warning("%s: truncating unacknowledged records from offset %d", found, end)
         self._corruption = good.corruption
+
+    def _check_end(self, end: int, cause: str | None) -> None:
+        """Raise `KafkaStorageError` if records from `end` on were durable."""
+        durable_offset = read_durable_offset(self._filesystem, self._path, was_clean=self.directory.was_clean)
+        if end < durable_offset:
+            raise KafkaStorageError(
+                f"{cause or self._path + ' is truncated'}: it has records up to offset {end}, and those up to "
+                f"{durable_offset} were on disk"
+            )
 
     @property
     def _may_have_holes(self) -> bool:
         return self.directory.may_have_holes or self._filesystem.exists(f"{self._path}/{MARK}")
 
-    def _find_recovery_point(self) -> RecoveryPoint | None:
-        """Return the recovery point, or None if another broker has written to the log since."""
+    @property
+    def _has_recovery_point(self) -> bool:
+        """False if there is none, or another broker has written to the log since."""
         point = self._recovery_point.read()
         state = read_quorum_state(self._filesystem, self._quorum_state_path)
-        return point if point is not None and state is not None and state.leader_epoch == point.leader_epoch else None
+        return point is not None and state is not None and state.leader_epoch == point.leader_epoch
 
     # -- the state store ------------------------------------------------------------------------------------------
 
@@ -309,13 +327,11 @@ class MetadataLog:
         _check_shard(shard)
         snapshots = self._snapshots.find_all()
         start = 0
-        if snapshots:
-            start = snapshots[-1].end_offset
-            yield from self._state_batches(self._snapshots.read(snapshots[-1]))
-        first = next(iter(self._segments.base_offsets()), start)
-        if start < first:
-            raise KafkaStorageError(f"{self._path}: the log starts at offset {first}, expected at most {start}")
-        yield from self._load_log(start)
+        with _with_remedy():
+            if snapshots:
+                start = snapshots[-1].end_offset
+                yield from self._state_batches(self._snapshots.read(snapshots[-1]))
+            yield from self._load_log(start)
 
     def _load_log(self, offset: int) -> Iterator[StateBatch]:
         self.record_bytes_since_snapshot = 0
@@ -326,6 +342,8 @@ class MetadataLog:
             self._leader_epoch = max(self._leader_epoch, batches[-1].partition_leader_epoch)
             self._loaded_end = batches[-1].next_offset
             yield from self._state_batches(batches)
+        if self.directory.was_clean:  # otherwise `check` has found the end
+            self._check_end(self._loaded_end, None)
 
     def _state_batches(self, batches: Iterable[RecordBatch]) -> Iterator[StateBatch]:
         for batch in batches:
@@ -435,6 +453,15 @@ class MetadataLog:
         while self._obsolete:
             self._filesystem.remove(self._obsolete[0])
             del self._obsolete[0]
+
+
+@contextmanager
+def _with_remedy() -> Iterator[None]:
+    try:
+        yield
+    except KafkaStorageError as error:
+        remedy = "restore the metadata log from a backup, or run `ottla storage repair` on its log directory"
+        raise KafkaStorageError(f"{error}; {remedy}") from error
 
 
 def _check_shard(shard: Shard) -> None:

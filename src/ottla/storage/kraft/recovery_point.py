@@ -14,7 +14,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.records.crc32c import crc32c
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_descriptors
+from ottla.storage.log.segment import SNAPSHOT_SUFFIX
+from ottla.storage.logdir.quorum_state import FILE_NAME as QUORUM_STATE
+from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state
 
 FILE_NAME: Final = "recovery-point"
 _ENTRY: Final = struct.Struct(">qi")
@@ -98,6 +102,26 @@ class MetadataRecoveryPoint:
         self._offset = -1
         self._filesystem.remove(self.path)
         self._filesystem.sync_directory(self.path.rpartition("/")[0])
+
+
+def read_durable_offset(filesystem: FileSystem, directory: str, *, was_clean: bool) -> int:
+    """Return an offset that the metadata log is known to have reached on disk. Raises `OSError`.
+
+    Kafka keeps no recovery point for this log, but a clean shutdown leaves a producer snapshot at its end.
+    """
+    point = MetadataRecoveryPoint(filesystem, directory).read()
+    offsets = [] if point is None or _is_superseded(filesystem, directory, point) else [point.offset]
+    if was_clean and filesystem.exists(directory):
+        offsets += file_offsets(filesystem.list(directory), SNAPSHOT_SUFFIX)
+    return max(offsets, default=0)
+
+
+def _is_superseded(filesystem: FileSystem, directory: str, point: RecoveryPoint) -> bool:
+    try:
+        state = read_quorum_state(filesystem, f"{directory}/{QUORUM_STATE}")
+    except CorruptQuorumState:
+        return False
+    return state is not None and state.leader_epoch > point.leader_epoch
 
 
 def _seal(entry: bytes) -> bytes:

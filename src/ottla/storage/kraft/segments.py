@@ -20,6 +20,8 @@ from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_of
 
 _READ_BYTES: Final = 1 << 20
 _MAX_INDEX_BYTES: Final = 2**31 - 1
+CUT_MARKER: Final = "cut"
+"""An empty file that a repair leaves for the next startup when it discards records. Kafka ignores it."""
 
 
 class Corruption(NamedTuple):
@@ -63,7 +65,7 @@ class MetadataSegments:
         base_offsets = self.base_offsets()
         for base_offset, following in zip(base_offsets, [*base_offsets[1:], 0], strict=False):
             data = self._filesystem.read(self.path(base_offset))
-            valid = _valid_batches(data)
+            valid = _valid_batches(data, max(base_offset, snapshot_offset))
             end_offset = max(end_offset, valid.end_offset)
             if valid.size_bytes != len(data) or following > max(base_offset, end_offset, snapshot_offset):
                 is_inside = base_offset != base_offsets[-1] or _has_batch_after(data, valid.size_bytes)
@@ -73,19 +75,39 @@ class MetadataSegments:
     def read(self, offset: int, corruption: Corruption | None) -> Iterator[list[RecordBatch]]:
         """Yield lists of batches from the one containing `offset`, up to a known corruption or the end.
 
-        A torn tail ends the last segment. Raises `KafkaStorageError` for other corruption, `OSError`.
+        A torn tail ends the last segment. Raises `KafkaStorageError` for a gap or other corruption, `OSError`.
         """
         base_offsets = self.base_offsets()
+        end_offset = offset
         for base_offset, following in pairwise([*base_offsets, None]):
             assert base_offset is not None
             end = corruption.position if corruption is not None and corruption.base_offset == base_offset else None
             if following is not None and following <= offset and end is None:
                 continue
+            if base_offset > end_offset:
+                raise KafkaStorageError(self._describe_gap(end_offset, base_offset))
             for batches in self._read_segment(base_offset, offset, end, is_newest=following is None):
-                if wanted := [batch for batch in batches if batch.next_offset > offset]:
+                wanted = [batch for batch in batches if end_offset > offset or batch.next_offset > offset]
+                for batch in wanted:
+                    if not continues(batch.base_offset, end_offset, offset):
+                        path = self.path(base_offset)
+                        raise KafkaStorageError(f"{path} has offset {batch.base_offset} (expected {end_offset})")
+                    end_offset = batch.next_offset
+                if wanted:
                     yield wanted
             if end is not None:
                 return
+
+    def describe(self, corruption: Corruption, end_offset: int) -> str:
+        """Say what ends the valid prefix at `end_offset`. Raises `OSError`."""
+        path = self.path(corruption.base_offset)
+        if corruption.position < self._filesystem.size(path):
+            return f"{path} is corrupt at byte {corruption.position}"
+        following = next(one for one in self.base_offsets() if one > corruption.base_offset)
+        return self._describe_gap(end_offset, following)
+
+    def _describe_gap(self, start: int, end: int) -> str:
+        return f"{self._path} lacks {describe_offsets(range(start, end))}"
 
     def _read_segment(
         self, base_offset: int, offset: int, end: int | None, *, is_newest: bool
@@ -126,6 +148,19 @@ class MetadataSegments:
         return f"{self._path}/{format_offset(base_offset)}{LOG_SUFFIX}"
 
 
+def continues(base_offset: int, end_offset: int, snapshot_offset: int) -> bool:
+    """True if a batch may follow the records below `end_offset`. Only a snapshot excuses a gap.
+
+    Some tools omit offset 0, which is a leader change and holds no metadata.
+    """
+    is_first = end_offset == 0 and base_offset == 1
+    return base_offset == end_offset or max(base_offset, end_offset) <= snapshot_offset or is_first
+
+
+def describe_offsets(offsets: range) -> str:
+    return f"offset {offsets[0]}" if len(offsets) == 1 else f"offsets {offsets[0]} to {offsets[-1]}"
+
+
 def _read_whole_batches(file: File, position: int, size_bytes: int, where: str) -> bytes:
     """Read about 1 MiB of complete batches, at least one. Returns no bytes if the first is torn."""
     data = file.pread(min(_READ_BYTES, size_bytes), position)
@@ -148,13 +183,13 @@ class _ValidBatches(NamedTuple):
     end_offset: int
 
 
-def _valid_batches(data: bytes) -> _ValidBatches:
+def _valid_batches(data: bytes, first_needed: int) -> _ValidBatches:
     view = memoryview(data)
     position = end_offset = 0
     try:
         while (size := int(next_batch_size(view, position))) > 0:
             batch = RecordBatch(view[position : position + size])
-            if not batch.is_crc_valid():
+            if not batch.is_crc_valid() or not continues(batch.base_offset, end_offset, first_needed):
                 break
             position += size
             end_offset = int(batch.next_offset)

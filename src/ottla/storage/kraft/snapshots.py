@@ -87,11 +87,7 @@ class MetadataSnapshots:
 
     def read(self, snapshot: SnapshotId) -> list[RecordBatch]:
         """Return a snapshot's batches. Raises `KafkaStorageError` if it is corrupt or incomplete."""
-        path = f"{self._path}/{snapshot.file_name}"
-        batches = check_batches(self._filesystem.read(path), path)
-        if not batches or control_types(batches[-1]) != [ControlType.SNAPSHOT_FOOTER]:
-            raise KafkaStorageError(f"{path} has no footer, so it is incomplete")
-        return batches
+        return read_snapshot(self._filesystem, f"{self._path}/{snapshot.file_name}")
 
     def write(self, snapshot: SnapshotId, records: Iterator[StateRecord], *, contained_ms: int, now_ms: int) -> None:
         """Write a snapshot; durable on return. `contained_ms` is the time of its last record. Raises `OSError`."""
@@ -127,6 +123,14 @@ class MetadataSnapshots:
 
     def _names(self) -> Sequence[str]:
         return self._filesystem.list(self._path) if self._filesystem.exists(self._path) else ()
+
+
+def read_snapshot(filesystem: FileSystem, path: str) -> list[RecordBatch]:
+    """Return the batches of a snapshot file. Raises `KafkaStorageError` if it is corrupt or incomplete."""
+    batches = check_batches(filesystem.read(path), path)
+    if not batches or control_types(batches[-1]) != [ControlType.SNAPSHOT_FOOTER]:
+        raise KafkaStorageError(f"{path} has no footer, so it is incomplete")
+    return batches
 
 
 def control_types(batch: RecordBatch) -> list[int | None]:

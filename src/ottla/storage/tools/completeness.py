@@ -17,7 +17,7 @@ from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckp
 from ottla.storage.logdir.directory import META_PROPERTIES, LogDirectory
 from ottla.storage.partitions.future_log import valid_prefix
 from ottla.storage.partitions.location import read_recovery_points
-from ottla.storage.tools.verify import Finding
+from ottla.storage.tools.finding import Finding
 
 
 class ExpectedLogs(NamedTuple):

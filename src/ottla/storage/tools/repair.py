@@ -29,10 +29,12 @@ from ottla.storage.log.swap import finish_swaps
 from ottla.storage.logdir.directory import (
     JAFKA_SUFFIX,
 )
+from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.gaps import find_gaps
 from ottla.storage.tools.repair_jafka import repair_jafka_segments
+from ottla.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.storage.tools.repair_segments import apply_edits, plan_edits
-from ottla.storage.tools.verify import Finding, verify_partition
+from ottla.storage.tools.verify import verify_partition
 
 _NEVER_MS: Final = 2**61
 
@@ -60,21 +62,18 @@ def repair_partition(
     was_clean: bool = False,
     was_running: bool = False,
     is_dry_run: bool = False,
+    cuts_metadata: bool = False,
 ) -> list[Finding]:
     """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
 
-    Returns what was wrong and what is lost. The metadata log is truncated at its first corrupt batch, because later
-    records depend on it. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
+    Returns what was wrong and what is lost. A metadata log that has lost records is modified only with
+    `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
     """
     partition = partition_of(path)
     finish_swaps(filesystem, path)
     found = list(verify_partition(filesystem, path, was_running=was_running))
     if partition.topic == METADATA_TOPIC:
-        if found and not is_dry_run:
-            filesystem.remove(f"{path}/{METADATA_RECOVERY_POINT}")
-            clear_marker(filesystem, path)
-            _rebuild(filesystem, partition, path, found)
-        return found
+        return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found
     durable_offset = max(durable_offset, read_marked_offset(filesystem, path))
     gaps = find_gaps(filesystem, path, durable_offset, was_clean=was_clean)
     edits = plan_edits(gaps)
@@ -88,6 +87,20 @@ def repair_partition(
         _remove_snapshots(filesystem, path)
     _rebuild(filesystem, partition, path, found)
     return lost + [finding for finding in others if not finding.loses_bytes]
+
+
+def _repair_metadata(filesystem: FileSystem, path: str, found: list[Finding], *, may_cut: bool) -> list[Finding]:
+    plan = plan_metadata_repair(filesystem, path)
+    if plan.cause is not None and not may_cut:
+        return found
+    planned = plan.findings()
+    removed = plan.apply(filesystem)
+    clear_marker(filesystem, path)
+    _rebuild(filesystem, partition_of(path), path, found)
+    if plan.cause is not None:  # last, so that a broker still refuses a log whose repair was interrupted
+        filesystem.remove(f"{path}/{METADATA_RECOVERY_POINT}")
+        filesystem.sync_directory(path)
+    return removed + [finding for finding in found if finding not in planned]
 
 
 def partition_of(path: str) -> TopicPartition:

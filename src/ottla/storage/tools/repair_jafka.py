@@ -20,7 +20,7 @@ from ottla.storage.jafka.index import Positions
 from ottla.storage.jafka.scan import InvalidRange, invalid_ranges, walk_valid
 from ottla.storage.jafka.segment import READ_BYTES, find_starts, segment_path
 from ottla.storage.log.corruption import save_removed
-from ottla.storage.tools.verify import Finding
+from ottla.storage.tools.finding import Finding
 
 _ATTRIBUTES_AT: Final = SIZE_BYTES + 1
 

@@ -16,10 +16,11 @@ from ottla.records.batch import CRC_AT, LOG_OVERHEAD_BYTES
 from ottla.records.builder import empty_batch
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.kraft.segments import describe_offsets
 from ottla.storage.log.corruption import copy_range, save_removed
 from ottla.storage.log.segment import CURRENT_MAGIC
+from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.gaps import Gap, OpenTransaction
-from ottla.storage.tools.verify import Finding
 
 
 class Edit(NamedTuple):
@@ -47,7 +48,7 @@ def _close(gap: Gap) -> Iterator[Edit]:
         markers[gap.offsets[-1]] = bytes(gap.marker.buffer)
     notes += [f"the transaction marker at offset {offset} is restored" for offset in markers]
     if gap.marker is None and len(markers) < len(gap.offsets):
-        notes.insert(1, f"lost {_describe(gap.offsets)}")
+        notes.insert(1, f"lost {describe_offsets(gap.offsets)}")
     free = (offset for offset in gap.offsets if offset not in markers)
     for txn in gap.in_doubt:
         name = f"the transaction of producer {txn.producer_id} from offset {txn.batches[0].base_offset}"
@@ -57,14 +58,12 @@ def _close(gap: Gap) -> Iterator[Edit]:
             notes.append(f"{name} may have lost its marker and is aborted")
             continue
         for one in txn.batches:
-            reason = f"lost {_describe(range(one.base_offset, one.next_offset))}: {name} may have lost its marker"
+            reason = (
+                f"lost {describe_offsets(range(one.base_offset, one.next_offset))}: {name} may have lost its marker"
+            )
             filler = empty_batch(one.base_offset, one.next_offset - 1, one.leader_epoch)
             yield Edit(one.path, one.position, one.end, filler, reason)
     yield Edit(gap.path, gap.invalid.position, gap.invalid.end, b"".join(_fill(gap, markers)), "; ".join(notes))
-
-
-def _describe(offsets: range) -> str:
-    return f"offset {offsets[0]}" if len(offsets) == 1 else f"offsets {offsets[0]} to {offsets[-1]}"
 
 
 def _abort_marker(txn: OpenTransaction) -> bytes:

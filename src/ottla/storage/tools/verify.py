@@ -32,17 +32,10 @@ from ottla.storage.log.segment import (
 )
 from ottla.storage.log.txn_index import TransactionIndex
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint, parse_leader_epochs
+from ottla.storage.tools.finding import Finding
+from ottla.storage.tools.repair_metadata import plan_metadata_repair
 
 _ANY_SIZE: Final = 2**31 - 1
-
-
-class Finding(NamedTuple):
-    """A problem in a file. `loses_bytes` is how much a repair removes, and `saved_as` where it has put them."""
-
-    path: str
-    problem: str
-    loses_bytes: int = 0
-    saved_as: str | None = None
 
 
 class _Checked(NamedTuple):
@@ -62,25 +55,15 @@ def verify_partition(filesystem: FileSystem, directory: str, *, was_running: boo
     """
     names = set(filter(is_log_file, filesystem.list(directory)))
     bases = file_offsets(names, LOG_SUFFIX)
-    is_metadata, is_cut = directory.endswith(f"/{METADATA_TOPIC}-0"), False
+    is_metadata = directory.endswith(f"/{METADATA_TOPIC}-0")
+    if is_metadata:
+        yield from plan_metadata_repair(filesystem, directory).findings()
     for base_offset, following in zip(bases, [*bases[1:], NO_FOLLOWING], strict=False):
         stem = f"{directory}/{format_offset(base_offset)}"
         checked = _check_log(filesystem, stem + LOG_SUFFIX, base_offset, following)
-        findings = [
-            Finding(
-                stem + LOG_SUFFIX,
-                f"byte {one.position}: {one.shape.value} (offset {one.first_offset})",
-                one.end - one.position,
-            )
-            for one in checked.invalid
-        ]
-        if is_cut:  # a repair of the metadata log removes everything after the corruption
-            problem = findings[0].problem if findings else "follows a corrupt segment"
-            findings = [Finding(stem + LOG_SUFFIX, problem, filesystem.size(stem + LOG_SUFFIX))]
-        elif is_metadata and findings:
-            is_cut, size_bytes = True, filesystem.size(stem + LOG_SUFFIX)
-            findings = [findings[0]._replace(loses_bytes=size_bytes - checked.invalid[0].position)]
-        yield from findings
+        for one in () if is_metadata else checked.invalid:
+            problem = f"byte {one.position}: {one.shape.value} (offset {one.first_offset})"
+            yield Finding(stem + LOG_SUFFIX, problem, one.end - one.position)
         if was_running and following == NO_FOLLOWING:
             break
         yield from _check_indexes(filesystem, stem, base_offset, checked)

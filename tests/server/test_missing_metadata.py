@@ -1,0 +1,256 @@
+"""A metadata log with missing or corrupt files: startup refuses it unchanged, and the tools offer a way forward."""
+
+import asyncio
+import json
+import os
+import shutil
+import tarfile
+from pathlib import Path
+from random import Random
+
+import pytest
+from click.testing import CliRunner
+
+from ottla.cli.commands.storage import storage
+from ottla.client import Admin, Producer
+from ottla.config.broker_config import BrokerConfig
+from ottla.records.batch import split_batches
+from ottla.server import Server, StartError
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.tools.repair import repair_partition
+from ottla.testing.clock import ManualClock
+from ottla.testing.cluster import running_broker
+from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
+from tests.codecrafters.files import TopicFiles, lay_down, topic_id
+from tests.storage.harness import GOLDEN
+
+METADATA = "__cluster_metadata-0"
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    """Each of the last four segments creates one of the topics a to d. The latest snapshot follows that of a."""
+    path = tmp_path_factory.mktemp("original")
+
+    async def create():
+        settings = {"log.dirs": str(path), "metadata.log.segment.ms": "1000"}
+        async with running_broker(settings, clock=ManualClock()) as running, Admin(running.address) as admin:
+            for name in "abcd":
+                running.advance(2)
+                await admin.create_topic(name)
+                if name == "a":
+                    running.broker.metadata.snapshot()
+
+    asyncio.run(create())
+    return path
+
+
+@pytest.fixture
+def data(original, tmp_path):
+    return shutil.copytree(original, tmp_path / "data")
+
+
+def segment(data, topic):
+    return sorted((data / METADATA).glob("*.log"))["abcd".index(topic) - 4]
+
+
+def latest_snapshot(data):
+    return max((data / METADATA).glob("*.checkpoint"))
+
+
+def remove_with_indexes(path):
+    for one in path.parent.glob(f"{path.stem}.*"):
+        one.unlink()
+
+
+def flip(path, position):
+    content = bytearray(path.read_bytes())
+    content[position] ^= 0x40
+    path.chmod(0o600)
+    path.write_bytes(content)
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def start(data):
+    """Start and stop a broker, and return its topics."""
+
+    async def run():
+        config = BrokerConfig.from_properties({"log.dirs": str(data), "listeners": "PLAINTEXT://127.0.0.1:0"})
+        server = Server(config)
+        await server.start()
+        names = sorted(topic.name for topic in server.broker.metadata.view.topics())
+        await server.stop()
+        return names
+
+    return asyncio.run(run())
+
+
+def refusal(data):
+    before = contents(data)
+    with pytest.raises(StartError) as raised:
+        start(data)
+    assert contents(data) == before
+    return str(raised.value)
+
+
+def tool(data, *words):
+    result = CliRunner().invoke(storage, [*words, "--json", str(data)], catch_exceptions=False)
+    return result.exit_code, json.loads(result.stdout)
+
+
+def lose_snapshot_and_its_log(data):
+    latest_snapshot(data).unlink()
+    segment(data, "a").unlink()
+
+
+def lose_last_segment_and_quorum_state(data):
+    segment(data, "d").unlink()
+    (data / METADATA / "quorum-state").unlink()
+
+
+DAMAGE = {
+    "inner segment": (lambda data: remove_with_indexes(segment(data, "c")), "ab"),
+    "segment at the snapshot": (lambda data: segment(data, "b").unlink(), "a"),
+    "emptied inner segment": (lambda data: os.truncate(segment(data, "c"), 0), "ab"),
+    "last segment": (lambda data: remove_with_indexes(segment(data, "d")), "abc"),
+    "last segment and quorum-state": (lose_last_segment_and_quorum_state, "abc"),
+    "shortened last segment": (lambda data: os.truncate(segment(data, "d"), 70), "abc"),
+    "base offset": (lambda data: flip(segment(data, "d"), 6), "abc"),
+    "snapshot and its log": (lose_snapshot_and_its_log, ""),
+}
+
+
+@pytest.mark.parametrize(
+    ("case", "is_clean"), [*((case, True) for case in DAMAGE), ("inner segment", False), ("last segment", False)]
+)
+def test_lost_records_fail_startup_until_the_log_is_cut(data, case, is_clean):
+    damage, kept = DAMAGE[case]
+    damage(data)
+    if not is_clean:
+        (data / ".kafka_cleanshutdown").unlink()
+    before = contents(data / METADATA)
+
+    assert "ottla storage repair" in refusal(data)
+    assert tool(data, "verify")[0] == tool(data, "repair")[0] == 1
+    _, planned = tool(data, "repair", "--cut-metadata", "--dry-run")
+    assert contents(data / METADATA) == before
+
+    code, findings = tool(data, "repair", "--cut-metadata")
+    assert code == 0
+    assert [one | {"saved_as": None} for one in findings] == planned
+    assert "on are lost" in findings[0]["problem"]
+    lost = [Path(one["path"]).name for one in findings if "topic is lost" in one["problem"]]
+    assert lost == [f"{name}-0" for name in "abcd" if name not in kept]
+    after = contents(data / METADATA)
+    saved = {Path(one["path"]): after[Path(one["saved_as"])] for one in findings if one["saved_as"]}
+    for path in filter(lambda path: path.suffix == ".log", before):
+        assert after.get(path, b"") + saved.get(path, b"") == before[path]
+    assert tool(data, "verify") == (0, [])
+    assert start(data) == list(kept)
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_a_gap_is_named_by_its_offsets(data, is_clean):
+    first, following = (int(segment(data, name).stem) for name in "cd")
+    segment(data, "c").unlink()
+    if not is_clean:
+        (data / ".kafka_cleanshutdown").unlink()
+    gap = f"lacks offsets {first} to {following - 1}"
+    assert gap in refusal(data)
+    assert gap in tool(data, "verify")[1][0]["problem"]
+
+
+@pytest.mark.parametrize("find", [latest_snapshot, lambda data: segment(data, "a")])
+def test_a_snapshot_and_the_log_below_it_replace_each_other(data, find):
+    find(data).unlink()
+    assert tool(data, "verify") == (0, [])
+    min((data / METADATA).glob("*.index")).write_bytes(b"invalid")
+    assert tool(data, "repair")[0] == 0
+    assert start(data) == list("abcd")
+
+
+@pytest.mark.parametrize("find", [latest_snapshot, lambda data: segment(data, "a")])
+def test_corruption_of_either_is_repaired_without_loss(data, find):
+    flip(find(data), -5)
+    (data / ".kafka_cleanshutdown").unlink()
+    refusal(data)
+    code, (finding,) = tool(data, "repair")
+    assert (code, Path(finding["saved_as"]).stat().st_size) == (0, finding["loses_bytes"])
+    assert tool(data, "verify") == (0, [])
+    assert start(data) == list("abcd")
+
+
+def test_repairing_an_index_does_not_hide_a_missing_end(data):
+    segment(data, "d").unlink()
+    min((data / METADATA).glob("*.index")).write_bytes(b"invalid")
+    repair_partition(LocalFileSystem(), str(data / METADATA))
+    assert "were on disk" in refusal(data)
+
+
+def test_a_cut_that_would_leave_nothing_is_refused(data):
+    latest_snapshot(data).unlink()
+    min((data / METADATA).glob("*.log")).unlink()
+    before = contents(data)
+    result = CliRunner().invoke(storage, ["repair", "--cut-metadata", str(data)])
+    assert result.exit_code == 1
+    assert "would leave no metadata" in result.stderr
+    assert contents(data) == before
+
+
+def test_a_log_without_segments_is_refused_unchanged(data):
+    for path in [latest_snapshot(data), *(data / METADATA).glob("*.log")]:
+        path.unlink()
+    assert "holds no metadata" in refusal(data)
+
+
+@pytest.mark.parametrize("cut_at", [2, 9, 22])
+def test_an_interrupted_cut_can_be_repeated(data, cut_at):
+    segment(data, "b").unlink()
+    removed = [segment(data, name).read_bytes() for name in "cd"]
+    with pytest.raises(PowerCut):
+        files = FaultyFileSystem(LocalFileSystem(), Faults(Random(0), cut_at))
+        repair_partition(files, str(data / METADATA), cuts_metadata=True)
+    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    assert [path.read_bytes() for path in sorted((data / METADATA).glob("*.removed"))] == removed
+    assert start(data) == ["a"]
+
+
+def test_producer_ids_and_leader_epochs_are_not_reused_after_a_cut(data):
+    async def produce():
+        async with running_broker({"log.dirs": str(data)}) as running, Producer(running.address) as producer:
+            sent = await (await producer.send("a", b"value"))
+            return sent.offset, running.broker.metadata.view.topic("a").partitions[0].leader_epoch
+
+    sizes = {path: path.stat().st_size for path in (data / METADATA).glob("*.log")}
+    _, first_epoch = asyncio.run(produce())
+    for path in (data / METADATA).glob("*.log"):
+        os.truncate(path, sizes.get(path, 0))
+    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    offset, epoch = asyncio.run(produce())
+    assert offset == 1
+    assert epoch > first_epoch
+    assert asyncio.run(produce()) == (2, epoch + 2)
+
+
+def test_a_log_that_begins_at_offset_1_is_complete(tmp_path):
+    lay_down(tmp_path, [TopicFiles("t", topic_id(1), [[]])])
+    data = tmp_path / "kraft-combined-logs"
+    assert tool(data, "repair")[0] == 0
+    (data / ".kafka_cleanshutdown").unlink()
+    assert start(data) == ["t"]
+
+
+def test_a_missing_end_of_kafkas_log_is_found_by_its_producer_snapshot(tmp_path):
+    with tarfile.open(GOLDEN / "directories" / "plain.tar.gz") as archive:
+        archive.extractall(tmp_path, filter="fully_trusted")
+    data = tmp_path / "kafka-logs"
+    (data / ".lock").touch()
+    (path,) = (data / METADATA).glob("*.log")
+    os.truncate(path, path.stat().st_size - list(split_batches(path.read_bytes()))[-1].size_in_bytes)
+    assert "up to 133 were on disk" in refusal(data)
+    assert tool(data, "verify")[0] == 1
+    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    assert start(data)
