@@ -333,6 +333,16 @@ def test_topics_do_not_share_a_directory_on_a_case_insensitive_volume(data):
 def test_the_offsets_of_a_deleted_topic_are_not_reported_as_lost_by_its_successor(data, caplog):
     (data / "t-0" / "partition.metadata").unlink()
     (data / "t-0").rename(data / f"t-0.{'ab' * 16}-delete")
+    (data / ".kafka_cleanshutdown").unlink()
     with serve(data):
         (warning,) = warnings(caplog)
     assert "creation was interrupted" in warning
+
+
+def test_startup_drops_a_deleted_topics_offsets_before_its_directory(data):
+    checkpoint = data / "recovery-point-offset-checkpoint"
+    checkpoint.write_text("0\n2\nt 0 5\ngone 0 9\n")
+    (data / f"gone-0.{'ab' * 16}-delete").mkdir()
+    (data / ".kafka_cleanshutdown").unlink()
+    with serve(data):
+        assert checkpoint.read_text() == "0\n1\nt 0 5\n"

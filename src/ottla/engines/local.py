@@ -121,6 +121,7 @@ class LocalEngine:
             self._metadata.begin()
             self._metadata_log.has_space()  # both reserves come first: recovery takes whatever space is left
             renew_reserve(self._filesystem, self._metadata_log.directory.path)
+            self._log.loader.registry.drop_deleted_offsets()
             if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)
         self._is_recovered = True

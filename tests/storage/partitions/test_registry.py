@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,10 +10,14 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicOrPartition
+from ottla.health import Health
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.directory import DELETE_SUFFIX
+from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS
+from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
+from ottla.storage.tools.completeness import find_missing
+from tests.support.batches import writable_batch
 
 TOPIC_ID = TopicId(bytes(range(16)))
 
@@ -82,3 +87,52 @@ def test_what_is_moved_away_is_unknown_and_another_may_come_in_its_place(tmp_pat
     with pytest.raises(UnknownTopicOrPartition):
         places.location(partition(0))
     assert make(places, 0) == "one"
+
+
+def leave_deleted_log(tmp_path, *, end, recovery_point, name="topic", suffix=DELETE_SUFFIX):
+    """Leave a removed log that ends at `end` in the second directory, whose checkpoint has a row of that name."""
+    directory = LogDirectory(LocalFileSystem(), str(tmp_path / "two"))
+    path = Path(directory.discarded_path(TopicPartition(name, 0), b"\x07" * 16, suffix))
+    path.mkdir(parents=True)
+    (path / f"{0:020d}.log").write_bytes(b"".join(writable_batch(b"v", base_offset=one) for one in range(end)))
+    directory.write_checkpoint(RECOVERY_POINTS, {TopicPartition(name, 0): recovery_point})
+    return path
+
+
+def reports_loss(places, name="topic"):
+    health = Health()
+    places.report_missing([TopicPartition(name, 0)], health)
+    return [problem.kind for problem in health.problems()] == ["data-loss"]
+
+
+def crash(places):
+    for directory in places.all_directories:
+        directory.release()
+
+
+@pytest.mark.parametrize("suffix", [DELETE_SUFFIX, STRAY_SUFFIX])
+@pytest.mark.parametrize("name", ["topic", "t" * 249], ids=["short", "long"])
+@pytest.mark.parametrize(("recovery_point", "is_lost"), [(3, False), (4, True)])
+def test_a_removed_log_explains_only_the_offsets_that_it_has(tmp_path, name, suffix, recovery_point, is_lost):
+    leave_deleted_log(tmp_path, end=3, recovery_point=recovery_point, name=name, suffix=suffix)
+    found = list(find_missing(LocalFileSystem(), str(tmp_path / "two"), None))
+    assert any("partition directory is missing" in finding.problem for finding in found) is is_lost
+    assert reports_loss(open_places(tmp_path), name) is is_lost
+
+
+@pytest.mark.parametrize(
+    "make_evidence", [lambda two: (two / CLEAN_SHUTDOWN).touch(), lambda two: (two / "topic-0").mkdir()]
+)
+def test_a_clean_shutdown_or_an_emptied_directory_shows_that_the_offset_is_the_successors(tmp_path, make_evidence):
+    leave_deleted_log(tmp_path, end=3, recovery_point=2)
+    make_evidence(tmp_path / "two")
+    assert reports_loss(open_places(tmp_path))
+
+
+def test_creating_a_log_drops_its_predecessors_offset_in_every_directory(tmp_path):
+    shutil.rmtree(leave_deleted_log(tmp_path, end=3, recovery_point=3))
+    places = open_places(tmp_path)
+    assert make(places, 0) == "one"
+    crash(places)
+    shutil.rmtree(tmp_path / "one" / "topic-0")  # a power cut before its first flush
+    assert not reports_loss(open_places(tmp_path))

@@ -313,12 +313,12 @@ class LogDirectory:
         """Remove Jafka's clean-shutdown file, so that a Jafka server would run recovery."""
         self._filesystem.remove(self._file(JAFKA_CLEAN_SHUTDOWN))
 
-    def discarded(self) -> list[str]:
-        """Return the paths of partition directories that wait for removal."""
+    def discarded(self, suffix: str = DELETE_SUFFIX) -> list[str]:
+        """Return the paths of partition directories that wait for removal, or that have another `suffix`."""
         return [
             self._file(name)
             for name in self._filesystem.list(self.path)
-            if name.endswith(DELETE_SUFFIX) and re.fullmatch(_INACTIVE_DIRECTORY, name)
+            if name.endswith(suffix) and re.fullmatch(_INACTIVE_DIRECTORY, name)
         ]
 
     def read_recovery_points(self) -> dict[TopicPartition, int]:

@@ -10,6 +10,7 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -35,6 +36,7 @@ from ottla.storage.partitions.location import (
     read_discarded,
     read_recovery_points,
 )
+from ottla.storage.partitions.stale_offsets import RemovedLogs
 
 _log = logging.getLogger(__name__)
 
@@ -153,16 +155,17 @@ class PartitionRegistry:
             return
         ends: dict[TopicPartition, int] = {}
         for directory in self.directories:
-            deleted = {path.rpartition(".")[0] for path in directory.discarded()}  # a checkpoint may still list them
-            points = read_recovery_points(directory)
-            ends |= {one: end for one, end in points.items() if directory.partition_path(one) not in deleted}
-        for partition in filter(ends.get, missing):
+            points, removed = read_recovery_points(directory), RemovedLogs(self._filesystem, directory)
+            for partition in filter(points.get, missing):
+                if not removed.may_own(partition, points[partition]):
+                    ends[partition] = max(points[partition], ends.get(partition, 0))
+        for partition, end in ends.items():
             message = (
-                f"the log of {partition} is missing and restarts empty; it had records up to offset {ends[partition]}. "
+                f"the log of {partition} is missing and restarts empty; it had records up to offset {end}. "
                 "To keep them, stop the broker and restore the partition directory"
             )
             health.report(Problem("data-loss", partition, message), _log)
-        if others := [partition for partition in missing if not ends.get(partition)]:
+        if others := [partition for partition in missing if partition not in ends]:
             _log.warning(
                 "the logs of %d partitions are missing and start empty (%s): "
                 "either their creation was interrupted or this copy of the data is incomplete",
@@ -214,8 +217,23 @@ class PartitionRegistry:
             ):
                 raise FileExistsError(f"{path} belongs to another topic, whose name may differ only in case")
             location.directory.drop_stale_offsets(partition, self._has_log)
+            for directory in self.directories:  # the deleted topic may have been in another one
+                self._try_drop_offsets(directory, partition)
             self.make_directory(path, location.topic_id)
             location.is_created = True
+
+    def _try_drop_offsets(self, directory: LogDirectory, partition: TopicPartition) -> None:
+        """Keep `report_missing` from taking a deleted topic's rows for those of a later one."""
+        with suppress(OSError):  # the next periodic checkpoint does the same, and reports its errors
+            directory.drop_stale_offsets(partition, self._has_log)
+
+    def drop_deleted_offsets(self) -> None:
+        """Remove deleted topics from the checkpoints while their directories, which explain those rows, still exist."""
+        for directory in self.directories:
+            if not directory.was_clean and directory.discarded():
+                stale = [one for one, end in read_recovery_points(directory).items() if end and not self._has_log(one)]
+                if stale:  # one call drops all of them
+                    self._try_drop_offsets(directory, stale[0])
 
     def _has_log(self, partition: TopicPartition) -> bool:
         return partition in self._by_partition and self._by_partition[partition].is_created

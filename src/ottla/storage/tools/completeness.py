@@ -5,7 +5,7 @@ The remaining files can be perfectly valid, so they are compared with the checkp
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -15,8 +15,8 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, LogDirectory
-from ottla.storage.partitions.future_log import valid_prefix
 from ottla.storage.partitions.location import read_recovery_points
+from ottla.storage.partitions.stale_offsets import RemovedLogs, end_of_log, end_of_segment
 from ottla.storage.tools.finding import Finding
 
 
@@ -37,7 +37,7 @@ def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | Non
         yield Finding(f"{path}/{META_PROPERTIES}", "is missing")
     recovery_points = read_recovery_points(directory)
     present = set(directory.partitions())
-    for partition in sorted(_required(directory, recovery_points, expected) - present):
+    for partition in sorted(_required(filesystem, directory, recovery_points, expected) - present):
         end = recovery_points.get(partition)
         detail = f"; it had records up to offset {end}" if end else ""
         yield Finding(directory.partition_path(partition), f"the partition directory is missing{detail}")
@@ -49,16 +49,19 @@ def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | Non
 
 
 def _required(
-    directory: LogDirectory, checkpointed: Collection[TopicPartition], expected: ExpectedLogs | None
+    filesystem: FileSystem,
+    directory: LogDirectory,
+    recovery_points: Mapping[TopicPartition, int],
+    expected: ExpectedLogs | None,
 ) -> set[TopicPartition]:
     if expected is not None and expected.is_only_directory:
         return set(expected.partitions)
     # After a crash, the checkpoint can still list a partition that was just deleted or moved.
-    removed = set() if directory.was_clean else {path.rpartition(".")[0] for path in directory.discarded()}
+    removed = RemovedLogs(filesystem, directory)
     return {
         partition
-        for partition in checkpointed
-        if directory.partition_path(partition) not in removed and (expected is None or partition in expected.partitions)
+        for partition, offset in recovery_points.items()
+        if (expected is None or partition in expected.partitions) and not removed.may_own(partition, offset)
     }
 
 
@@ -80,7 +83,7 @@ def _missing_segments(filesystem: FileSystem, path: str, was_clean: bool, is_con
         missing = set(file_offsets(names, OFFSET_INDEX_SUFFIX)).difference(bases)
     if is_contiguous:
         for base_offset, following in pairwise(bases):
-            end = _end_if_intact(filesystem, path, base_offset)
+            end = end_of_segment(filesystem, path, base_offset)  # `verify_partition` reports a corrupt one
             if end is not None and end < following:
                 missing.add(end)
     for offset in sorted(missing):
@@ -88,14 +91,6 @@ def _missing_segments(filesystem: FileSystem, path: str, was_clean: bool, is_con
 
 
 def _missing_end(filesystem: FileSystem, path: str, recovery_point: int) -> Iterator[Finding]:
-    bases = file_offsets(filesystem.list(path), LOG_SUFFIX)
-    end = _end_if_intact(filesystem, path, bases[-1]) if bases else 0
+    end = end_of_log(filesystem, path)
     if end is not None and end < recovery_point:
         yield Finding(path, f"records are missing: the log ends at offset {end} (expected at least {recovery_point})")
-
-
-def _end_if_intact(filesystem: FileSystem, path: str, base_offset: int) -> int | None:
-    """Return a segment's end offset, or None if it is corrupt, which `verify_partition` reports."""
-    prefix = valid_prefix(filesystem, path, base_offset)
-    is_intact = prefix.size_bytes == filesystem.size(f"{path}/{format_offset(base_offset)}{LOG_SUFFIX}")
-    return prefix.end_offset if is_intact else None

@@ -1,0 +1,57 @@
+"""Decides whether the recovery point of a missing log may be that of a deleted topic of the same name.
+
+Checkpoints have no topic ids, but three facts narrow it down:
+
+* A clean shutdown rewrites the checkpoints, so they list no deleted topic.
+* A deleted topic's rows are removed before the directory of its successor is created.
+* A recovery point is never above the end of its log, which the renamed directory still shows.
+"""
+
+from __future__ import annotations
+
+from ottla.model import ZERO_TOPIC_ID, TopicPartition
+from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.segment import LOG_SUFFIX, format_offset
+from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
+from ottla.storage.partitions.future_log import valid_prefix
+
+
+class RemovedLogs:
+    """The `-delete` and `-stray` directories of one log directory. All methods raise `OSError`."""
+
+    def __init__(self, filesystem: FileSystem, directory: LogDirectory) -> None:
+        self._filesystem = filesystem
+        self._directory = directory
+        self._paths: dict[str, list[str]] = {}
+        for path in () if directory.was_clean else (*directory.discarded(), *directory.discarded(STRAY_SUFFIX)):
+            self._paths.setdefault(_without_id(path), []).append(path)
+
+    def may_own(self, partition: TopicPartition, recovery_point: int) -> bool:
+        """True if the checkpoint's row for a partition can have been written for one of these logs."""
+        if self._filesystem.exists(self._directory.partition_path(partition)):
+            return False
+        paths = (self._directory.discarded_path(partition, ZERO_TOPIC_ID, one) for one in (DELETE_SUFFIX, STRAY_SUFFIX))
+        names = set(map(_without_id, paths))  # a long topic name is shortened to fit each suffix
+        ends = (self._end_of(path) for name in names for path in self._paths.get(name, ()))
+        return any(end is None or recovery_point <= end for end in ends)
+
+    def _end_of(self, path: str) -> int | None:
+        return end_of_log(self._filesystem, path) if self._filesystem.is_directory(path) else 0
+
+
+def end_of_log(filesystem: FileSystem, path: str) -> int | None:
+    """Return a closed log's end offset, or None if its last segment is corrupt. Raises `OSError`."""
+    bases = file_offsets(filesystem.list(path), LOG_SUFFIX)
+    return end_of_segment(filesystem, path, bases[-1]) if bases else 0
+
+
+def end_of_segment(filesystem: FileSystem, path: str, base_offset: int) -> int | None:
+    """Return a closed segment's end offset, or None if it is corrupt. Raises `OSError`."""
+    prefix = valid_prefix(filesystem, path, base_offset)
+    is_intact = prefix.size_bytes == filesystem.size(f"{path}/{format_offset(base_offset)}{LOG_SUFFIX}")
+    return prefix.end_offset if is_intact else None
+
+
+def _without_id(path: str) -> str:
+    return path.rpartition(".")[0]
