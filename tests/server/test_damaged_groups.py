@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 from click.testing import CliRunner
 
-from ottla.cli.commands.storage import repair
+from ottla.cli.registry import cli
 from ottla.protocol.messages.consumer_group_describe import ConsumerGroupDescribeRequest
 from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
 from ottla.protocol.messages.delete_groups import DeleteGroupsRequest
@@ -186,7 +186,7 @@ def test_a_repaired_partition_keeps_the_commits_after_the_corruption(tmp_path: P
     """What the line in the log says to do."""
     asyncio.run(fill(tmp_path))
     damage(tmp_path / "__consumer_offsets-2" / f"{0:020d}.log")
-    told = CliRunner().invoke(repair, [str(tmp_path)])
+    told = CliRunner().invoke(cli, ["storage", "repair", str(tmp_path)])
     assert told.exit_code == 0, told.output
 
     async def use() -> None:

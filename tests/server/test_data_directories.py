@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ottla.cli.commands.storage import storage
+from ottla.cli.registry import cli
 from ottla.client.sync import Admin, Consumer, Producer
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -55,7 +55,7 @@ def contents(directory):
 
 
 def problems(directory):
-    result = CliRunner().invoke(storage, ["verify", "--json", str(directory)], catch_exceptions=False)
+    result = CliRunner().invoke(cli, ["storage", "verify", "--json", str(directory)], catch_exceptions=False)
     found = [f"{Path(one['path']).name}: {one['problem']}" for one in json.loads(result.stdout)]
     assert result.exit_code == bool(found)
     return found
@@ -132,7 +132,7 @@ def test_stray_files_survive_recovery_and_the_tools(data):
     (data / ".kafka_cleanshutdown").unlink()
     strays = {path for path, content in contents(data).items() if content == b"x"}
     assert problems(data) == []
-    assert CliRunner().invoke(storage, ["info", str(data)]).exit_code == 0
+    assert CliRunner().invoke(cli, ["storage", "info", str(data)]).exit_code == 0
     with serve(data) as broker:
         assert read_all(broker) == [b"v"] * 5
     assert strays <= contents(data).keys()
@@ -145,7 +145,7 @@ def test_a_missing_partition_is_reported(data, caplog, has_checkpoint):
         (data / "recovery-point-offset-checkpoint").unlink()
     (problem,) = problems(data)
     assert problem.startswith("t-0: the partition directory is missing")
-    assert CliRunner().invoke(storage, ["repair", str(data)]).exit_code == 1
+    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 1
     with serve(data):
         (warning,) = warnings(caplog)
     assert "t-0" in warning
@@ -174,7 +174,7 @@ def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
 
 def test_a_repaired_log_is_not_reported_as_incomplete(data):
     os.truncate(data / f"t-0/{2:020d}.log", 80)
-    assert CliRunner().invoke(storage, ["repair", str(data)]).exit_code == 0
+    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 0
     assert problems(data) == []
 
 

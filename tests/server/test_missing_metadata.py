@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from click.testing import CliRunner
 
-from ottla.cli.commands.storage import storage
+from ottla.cli.registry import cli
 from ottla.client import Admin, Producer
 from ottla.config.broker_config import BrokerConfig
 from ottla.records.batch import split_batches
@@ -97,7 +97,7 @@ def refusal(data):
 
 
 def tool(data, *words):
-    result = CliRunner().invoke(storage, [*words, "--json", str(data)], catch_exceptions=False)
+    result = CliRunner().invoke(cli, ["storage", *words, "--json", str(data)], catch_exceptions=False)
     return result.exit_code, json.loads(result.stdout)
 
 
@@ -194,7 +194,7 @@ def test_a_cut_that_would_leave_nothing_is_refused(data):
     latest_snapshot(data).unlink()
     min((data / METADATA).glob("*.log")).unlink()
     before = contents(data)
-    result = CliRunner().invoke(storage, ["repair", "--cut-metadata", str(data)])
+    result = CliRunner().invoke(cli, ["storage", "repair", "--cut-metadata", str(data)])
     assert result.exit_code == 1
     assert "would leave no metadata" in result.stderr
     assert contents(data) == before

@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from ottla.cli.commands.dump_log import dump_log
-from ottla.cli.commands.storage import storage
+from ottla.cli.registry import cli
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "directories"
 
@@ -22,7 +21,7 @@ def unpack(case: str, directory: Path) -> Path:
 
 
 def dump(*arguments: str) -> Result:
-    return CliRunner().invoke(dump_log, arguments)
+    return CliRunner().invoke(cli, ["dump-log", *arguments])
 
 
 def rows(printed: str) -> list[dict[str, object]]:
@@ -34,12 +33,12 @@ def test_damage_is_found_said_and_repaired(tmp_path: Path) -> None:
     before = {path: path.read_bytes() for path in directory.rglob("*.log")}
     runner = CliRunner()
 
-    assert runner.invoke(storage, ["verify", str(directory)]).exit_code == 1
-    dry = runner.invoke(storage, ["repair", "--dry-run", str(directory)])
+    assert runner.invoke(cli, ["storage", "verify", str(directory)]).exit_code == 1
+    dry = runner.invoke(cli, ["storage", "repair", "--dry-run", str(directory)])
     assert "4761 bytes would be removed" in dry.stdout
     assert {path: path.read_bytes() for path in directory.rglob("*.log")} == before
-    assert "4761 bytes were removed" in runner.invoke(storage, ["repair", str(directory)]).stdout
-    whole = runner.invoke(storage, ["verify", "--json", str(directory)])
+    assert "4761 bytes were removed" in runner.invoke(cli, ["storage", "repair", str(directory)]).stdout
+    whole = runner.invoke(cli, ["storage", "verify", "--json", str(directory)])
     assert (whole.exit_code, json.loads(whole.stdout)) == (0, [])
 
 
@@ -53,19 +52,19 @@ def test_damaged_metadata_is_cut_only_when_that_is_asked_for(tmp_path: Path) -> 
     runner = CliRunner()
 
     for words in (["repair"], ["repair", "--dry-run"], ["repair", "--json"]):
-        left = runner.invoke(storage, [*words, str(directory)])
+        left = runner.invoke(cli, ["storage", *words, str(directory)])
         assert left.exit_code == 1
         assert "restore it from a backup, or see --cut-metadata" in left.stderr
         assert log.read_bytes() == damaged
-    assert runner.invoke(storage, ["repair", "--cut-metadata", "--dry-run", str(directory)]).exit_code == 0
+    assert runner.invoke(cli, ["storage", "repair", "--cut-metadata", "--dry-run", str(directory)]).exit_code == 0
     assert log.read_bytes() == damaged
-    assert runner.invoke(storage, ["repair", "--cut-metadata", str(directory)]).exit_code == 0
+    assert runner.invoke(cli, ["storage", "repair", "--cut-metadata", str(directory)]).exit_code == 0
     assert len(log.read_bytes()) < len(damaged)
 
 
 def test_info_lists_partitions(tmp_path: Path) -> None:
     directory = unpack("plain", tmp_path)
-    result = CliRunner().invoke(storage, ["info", "--json", str(directory)])
+    result = CliRunner().invoke(cli, ["storage", "info", "--json", str(directory)])
     facts = json.loads(result.stdout)
     assert facts["was_left_cleanly"]
     assert {"partition", "topic_id", "segments", "bytes", "first_offset", "recovery_point"} == set(
@@ -77,7 +76,7 @@ def test_info_is_told_in_words_and_in_the_order_of_numbers(tmp_path: Path) -> No
     directory = unpack("plain", tmp_path)
     for number in (2, 10, 1):
         (directory / f"many-{number}").mkdir()
-    lines = CliRunner().invoke(storage, ["info", str(directory)]).stdout.splitlines()
+    lines = CliRunner().invoke(cli, ["storage", "info", str(directory)]).stdout.splitlines()
     assert "was_left_cleanly: yes" in lines
     many = [line.split()[0] for line in lines if line.split()[:1] and line.split()[0].startswith("many-")]
     assert many == ["many-1", "many-2", "many-10"]

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 from confluent_kafka import Producer
 
-from ottla.cli.commands.storage import storage
+from ottla.cli.registry import cli
 from tests.support.process import command, refused, started
 
 SEGMENT = f"t-0/{0:020}"
@@ -33,7 +33,7 @@ def data(killed, tmp_path):
 
 
 def run(tool, data):
-    result = CliRunner().invoke(storage, [tool, str(data)], catch_exceptions=False)
+    result = CliRunner().invoke(cli, ["storage", tool, str(data)], catch_exceptions=False)
     return result.exit_code, result.output
 
 
