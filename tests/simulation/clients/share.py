@@ -31,8 +31,9 @@ class ShareGroup(Group):
         is_fair = all(assignments) and set().union(*assignments) == set(partitions)
         require(is_fair, "unfair assignment", self.name, assignments, "of", partitions)
         for partition in partitions:
+            start_offset = max(partition.start_offset, partition.trimmed_to)  # as in Kafka, a crash can undo a trim
             for offset, write in partition.by_offset.items():
-                if offset >= partition.start_offset and (partition, offset) not in self.delivered:
+                if offset >= start_offset and (partition, offset) not in self.delivered:
                     is_exhausted = sum(serial > write.serial for serial in self.lost_fetches) >= DELIVERY_LIMIT
                     is_exempt = write.transaction.state != COMMITTED or partition.may_be_compacted(offset)
                     require(is_exhausted or is_exempt, "undelivered record", self.name, partition, write)
