@@ -286,7 +286,7 @@ class LocalEngine:
         )
 
     def _skip_lost_ids(self) -> None:
-        from ottla.engines.lost_ids import skip_lost_ids  # rarely needed
+        from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
         skip_lost_ids(self._metadata)
         self._metadata_log.forget_cut()

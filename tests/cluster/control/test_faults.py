@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.transactions import shard
 from ottla.broker.transactions.markers import NEEDS_NO_MARKER
@@ -11,7 +12,6 @@ from ottla.broker.transactions.participant import Participant
 from ottla.broker.transactions.state import Status
 from ottla.cluster.control import peers
 from ottla.cluster.control.controller import SharedController
-from ottla.cluster.control.halt import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.metadata_log import Proposal
 from ottla.cluster.errors import DatabaseError

@@ -13,17 +13,18 @@ from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import ProducerIdsRecord
 
-_EPOCH_MARGIN: Final = 10_000
-_PRODUCER_ID_MARGIN: Final = 1_000_000_000
+EPOCH_MARGIN: Final = 10_000
+PRODUCER_ID_MARGIN: Final = 1_000_000_000
+"""Both exceed what the lost records can have handed out."""
 
 
 def skip_lost_ids(controller: LocalController) -> None:
     """Durable on return. The broker must be registered. Raises `KafkaStorageError`, `OSError`."""
     state = controller.state
-    next_id = state.next_producer_id + _PRODUCER_ID_MARGIN
+    next_id = state.next_producer_id + PRODUCER_ID_MARGIN
     record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
     controller.commit(Decision([record], None))
     for topic in list(state.topics()):
-        raised = [one._replace(leader_epoch=one.leader_epoch + _EPOCH_MARGIN) for one in topic.partitions]
+        raised = [one._replace(leader_epoch=one.leader_epoch + EPOCH_MARGIN) for one in topic.partitions]
         controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))
     controller.snapshot()  # which also keeps these records from a later cut

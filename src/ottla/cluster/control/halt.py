@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from ottla.broker.metadata.image import NO_LEADER
+from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
 from ottla.cluster.control.metadata_log import Proposal, load_state
@@ -12,10 +11,6 @@ from ottla.cluster.database import Session
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import ACTIVE, HALTED
 from ottla.cluster.services import Services
-
-EPOCH_MARGIN: Final = 10_000
-PRODUCER_ID_MARGIN: Final = 1_000_000_000
-"""Both exceed what the lost commits can have handed out, so that no value known to a client is used again."""
 
 
 def check_active(state: str) -> None:

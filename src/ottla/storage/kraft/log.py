@@ -394,7 +394,7 @@ class MetadataLog:
     def snapshot(self, shard: Shard, records: Iterator[StateRecord]) -> None:
         """Store the state as of the log end. Raises `OSError`; a failed sync also fails the log."""
         _check_shard(shard)
-        self._sync_log()
+        self._log.sync_now()
         self._snapshots.write(
             SnapshotId(self.next_offset, self._leader_epoch),
             records,
@@ -413,16 +413,6 @@ class MetadataLog:
             self._manager.retries.report(problem, _log, self._apply_retention)
         else:
             self._manager.health.resolve("retention", METADATA_PARTITION)
-
-    def _sync_log(self) -> None:
-        for segment in self._log.segments:
-            if segment.next_offset >= self._log.flushed_offset:
-                file = segment.file.get()
-                try:
-                    file.sync()
-                except OSError as error:  # a retry would wrongly succeed
-                    self._log.fail_flush(error)
-                    raise
 
     def _remove_old(self) -> None:
         """Delete the oldest snapshots by age and size, and the segments before the remaining ones, as Kafka does."""

@@ -231,8 +231,8 @@ class _Loader:
         """Correct the checkpointed state for known corruption or a failed flush."""
         if CORRUPT_MARKER in self._names:
             durable_offset = max(point.durable_offset, read_marked_offset(self._context.filesystem, self._directory))
-            validating = LoadPoint(False, 0, point.log_start_offset, is_cached=point.is_cached)
-            return validating._replace(acknowledged_offset=durable_offset, damage=Damage.NONE)
+            point = point._replace(is_clean=False, is_synced=False, uses_resume_points=False, damage=Damage.NONE)
+            return point._replace(recovery_point=0, acknowledged_offset=durable_offset)
         if point.is_clean:
             return point._replace(damage=Damage.NONE)
         return point._replace(damage=Damage.ANY) if MARK in self._names else point
