@@ -239,6 +239,22 @@ async def test_a_log_without_a_topic_is_reported(world, client):
 
 
 @simulated()
+async def test_a_new_topic_does_not_adopt_a_deleted_log_whose_id_a_power_cut_took(world, client):
+    topic = await client.create("t", 1, {})
+    await client.check_writes(topic.partitions)
+    await client.delete(topic)
+    world.machine.cut_power()
+    disk = world.machine.disk
+    disk.rename(f"/data/t-0.{topic.topic_id.hex()}-delete", "/data/t-0")
+    disk.write("/data/t-0/partition.metadata", b"")
+    await world.machine.start()
+    await world.machine.stop()
+    await world.machine.start()
+    assert await client.read_all(*(await client.create("t", 1, {})).partitions) == []
+    assert any("-stray/" in path for path in world.machine.disk.contents())
+
+
+@simulated()
 async def test_the_space_for_deleting_topics_survives_a_failed_append(world, client):
     topic, device = await client.create("t", 1, {}), world.device
     device.error_rate = 1

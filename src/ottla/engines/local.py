@@ -116,8 +116,9 @@ class LocalEngine:
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
             self._log.resolve_deleted(self._topic_of)
-            assigned = assigned_partitions(self._metadata.view, self._config.node_id)
+            assigned = list(assigned_partitions(self._metadata.view, self._config.node_id))
             self._log.loader.registry.report_missing(assigned, self._log.health)
+            self._log.loader.registry.identify_strays(assigned)
             self._metadata.begin()
             self._metadata_log.has_space()  # both reserves come first: recovery takes whatever space is left
             renew_reserve(self._filesystem, self._metadata_log.directory.path)

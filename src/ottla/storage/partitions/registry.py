@@ -17,6 +17,7 @@ from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
 from ottla.health import Health, Problem
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.random_ids import random_uuid
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA, format_partition_metadata, read_topic_id
@@ -172,6 +173,19 @@ class PartitionRegistry:
                 len(others),
                 list_partitions(others),
             )
+
+    def identify_strays(self, expected: Iterable[TopicPartition]) -> None:
+        """Give a random id to each log that has neither a topic nor an id after a crash.
+
+        It may be that of a deleted topic, whose records a later topic of the same name must not adopt.
+        """
+        for partition in sorted(self._by_partition.keys() - set(expected)):
+            location = self._by_partition[partition]
+            if location.topic_id == ZERO_TOPIC_ID and not location.is_foreign and not location.directory.was_clean:
+                location.topic_id = TopicId(random_uuid())
+                path = f"{location.directory.partition_path(partition)}/{PARTITION_METADATA}"
+                with suppress(OSError):  # the id in memory protects this run
+                    self._filesystem.replace(path, format_partition_metadata(location.topic_id).encode())
 
     def _has_files(self, partition: TopicPartition) -> bool:
         location = self._by_partition.get(partition)
