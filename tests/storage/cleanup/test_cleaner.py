@@ -20,6 +20,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.log.partition_log import PartitionLog
+from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import (
     TOPIC_ID,
     TP,
@@ -559,3 +560,17 @@ def committed(topic: Compacted) -> dict[bytes | None, bytes]:
                 if record.value is not None:
                     state[record.key] = record.value
     return state
+
+
+@pytest.mark.parametrize("keys_before", range(1, 7))
+def test_aborted_records_stay_hidden_wherever_the_map_fills_up(keys_before):
+    log = SimulatedPartition(cleanup_policy=COMPACT, properties={"log.cleaner.dedupe.buffer.size": "200"})
+    committed = {log.append(b"committed", key=b"%d" % key): b"committed" for key in range(keys_before)}
+    log.append_transactional(1, b"aborted", key=b"0")
+    committed[log.append(b"committed", key=b"between")] = b"committed"
+    log.end_transaction(1, commit=False)
+    log.manager.log(TP).roll()
+    log.advance(0)
+    log.advance(15)
+    assert log.read_committed() == committed
+    assert b"aborted" not in b"".join(log.files(".log").values())

@@ -105,8 +105,8 @@ class Compaction:
         """
         yield from self._read_keys()
         self.cleaned_up_to = max(int(self.offsets.latest_offset) + 1, self._plan.first_dirty_offset)
-        aborted = (txn for txn in self._aborted if txn.first_offset < self.cleaned_up_to)
-        transactions = CleanedTransactions(aborted)
+        # A full map ends inside a segment. The rest of it is rewritten too, with its transaction index.
+        transactions = CleanedTransactions(self._aborted)
         retention = CompactionFilter(self.offsets, transactions, self._producers, self._now_ms)
         sources = [source for source in self._sources if source.base_offset < self.cleaned_up_to]
         for group in self._groups(sources):
