@@ -24,7 +24,8 @@ class SimulatedPartition:
 
     def __init__(self, *, fsync=True, properties=(), **config):
         self.config = LogConfig(**config)
-        self.disk = MemoryFileSystem(ManualClock(START_WALL_MS))
+        self.disk_clock = ManualClock(START_WALL_MS)
+        self.disk = MemoryFileSystem(self.disk_clock)
         self.topic_id = TOPIC_ID
         self._options = {"fsync": fsync, "properties": {"ottla.journal.bytes": "0", **dict(properties)}}
         self._sequences = {}
@@ -35,6 +36,7 @@ class SimulatedPartition:
         files = FaultyFileSystem(self.disk, self.faults)
         running = LogHarness(Path("/data"), filesystem=files, config=self.config, **self._options)
         self.manager, self.advance, self.clock = running.manager, running.advance, running.clock
+        self.offload = running.offload
         self.manager.create(TP, self.topic_id, self.config)
         self.logs = self.manager.for_format(self.config)
 

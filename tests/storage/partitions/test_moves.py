@@ -23,6 +23,7 @@ from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.partitions.future_log import COMPLETE_MARKER
 from ottla.storage.partitions.moves import RATE
+from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, FailingFileSystem, LogHarness, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 1000
@@ -464,3 +465,26 @@ def test_of_two_copies_the_longer_one_is_gone_on_with(tmp_path: Path) -> None:
     again.run()
     assert again.names() == (["delete"], ["t-0"])
     assert again.read() == expected
+
+
+def test_a_power_cut_that_undoes_the_last_rename_of_a_move_loses_nothing():
+    """The simulated disk renames directories durably, so the test undoes the rename itself."""
+    log = SimulatedPartition(properties={"log.dirs": "/data,/other"})
+    log.append(b"acknowledged")
+    log.manager.directory_admin.move_to_directory(TP, "/other")
+    (future,) = [name for name in log.disk.list("/other") if name.endswith("-future")]
+    while not log.disk.exists(f"/other/{TP}"):
+        log.offload.run_work()
+    log.disk.sync_directory(f"/other/{TP}")  # as a flush does, before it syncs the parent
+    log.cut_power()
+    log.disk.rename(f"/other/{TP}", f"/other/{future}")
+    log.start()
+    assert log.read_committed() == {0: b"acknowledged"}
+
+
+def test_a_finished_move_removes_its_marker(tmp_path):
+    both = TwoDirectories(tmp_path)
+    both.move()
+    both.run()
+    assert both.names() == (["delete"], ["t-0"])
+    assert not (both.there / "t-0" / COMPLETE_MARKER).exists()

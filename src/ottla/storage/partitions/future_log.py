@@ -6,7 +6,7 @@ so both sides have identical segments. Invariants:
 1. Segments are copied in order. All but the last are complete and durable, with their indexes.
 2. Until the log switches over, the future log is a prefix of the original. Afterwards the reverse holds.
 3. The original is renamed for deletion only once the future log is durable and marked complete. Only then does the
-   future log get the partition's name.
+   future log get the partition's name. It keeps the marker until that name is durable.
 
 So `recover_futures` promotes a future log that extends its original, or that is complete and has no original.
 """

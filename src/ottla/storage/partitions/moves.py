@@ -335,8 +335,7 @@ class LogMoves:
         except OSError as error:
             self._repeat(move, error, self._complete)
             return
-        with suppress(OSError):  # recovery deletes it too
-            self._context.filesystem.remove(f"{path}/{COMPLETE_MARKER}")
+        self._background.submit(partial(_remove_marker, self._context.filesystem, move), _ignore_error)
         self._context.health.resolve("move", move.partition)
         log = move.log
         log.rename_to(path)
@@ -392,6 +391,16 @@ class LogMoves:
         move.is_over = True
         move.log.is_moving = False
         del self._moves[move.partition]
+
+
+def _remove_marker(filesystem: FileSystem, move: Move) -> None:
+    """Remove the marker once the rename is durable: a future log without one would be ignored. Raises `OSError`."""
+    filesystem.sync_directory(move.destination.path)
+    filesystem.remove(f"{move.destination.partition_path(move.partition)}/{COMPLETE_MARKER}")
+
+
+def _ignore_error(_: BaseException | None) -> None:
+    """A leftover marker is harmless, and the next startup deletes it."""
 
 
 def _commit_files(filesystem: FileSystem, move: Move, paths: Sequence[str]) -> None:
