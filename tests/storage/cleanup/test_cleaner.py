@@ -574,3 +574,17 @@ def test_aborted_records_stay_hidden_wherever_the_map_fills_up(keys_before):
     log.advance(15)
     assert log.read_committed() == committed
     assert b"aborted" not in b"".join(log.files(".log").values())
+
+
+def test_expiring_tombstones_do_not_make_every_roll_rewrite_the_log(caplog):
+    caplog.set_level(logging.INFO)
+    log = SimulatedPartition(cleanup_policy=COMPACT, delete_retention_ms=4 * HOUR_MS)
+    for hour in range(24):
+        if hour == 12:
+            caplog.clear()
+        log.append(bytes(1000), key=b"%d" % (hour if hour > 4 else 0))  # at first it stays small, and so dirty
+        log.append(None, key=b"deleted %d" % hour)
+        log.manager.log(TP).roll()
+        log.advance(0)
+        log.advance(3601)
+    assert 1 <= sum("compacted up to" in message for message in caplog.messages) <= 4

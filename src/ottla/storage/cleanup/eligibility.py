@@ -1,8 +1,9 @@
 """Decides whether a log should be compacted, and which range.
 
-A log is eligible when its dirty ratio exceeds `min.cleanable.dirty.ratio`, its oldest dirty record is older than
-`max.compaction.lag.ms`, or tombstones have passed their delete horizon. The active segment, records at or above the
-last stable offset, and records younger than `min.compaction.lag.ms` are never touched.
+A log is eligible when its dirty ratio exceeds `min.cleanable.dirty.ratio`, or its oldest dirty record is older than
+`max.compaction.lag.ms`. Otherwise, only its clean section is rewritten once tombstones have passed their delete
+horizon. The active segment, records at or above the last stable offset, and records younger than
+`min.compaction.lag.ms` are never touched.
 """
 
 from __future__ import annotations
@@ -85,7 +86,10 @@ def assess(
     ratio = sum(segment.log_bytes for segment in dirty) / total_bytes if total_bytes else 0.0
     overdue_before_ms = now_ms - config.max_compaction_lag_ms
     is_overdue = bool(dirty) and overdue_before_ms > 0 and 0 <= dirty[0].first_timestamp_ms < overdue_before_ms
-    if ratio > config.min_cleanable_dirty_ratio or is_overdue or (horizon_ms is not None and horizon_ms <= now_ms):
-        end = cleanable[-1].end_offset
-        return Eligible(CompactionPlan(min(first_dirty, end), end), ratio)
-    return None
+    if ratio <= config.min_cleanable_dirty_ratio and not is_overdue:
+        # Dirty tombstones would get new horizons, so that each such pass would cause another.
+        cleanable = [segment for segment in cleanable if segment.base_offset < first_dirty]
+        if not cleanable or horizon_ms is None or horizon_ms > now_ms:
+            return None
+    end = cleanable[-1].end_offset
+    return Eligible(CompactionPlan(min(first_dirty, end), end), ratio)
