@@ -588,3 +588,21 @@ def test_expiring_tombstones_do_not_make_every_roll_rewrite_the_log(caplog):
         log.advance(0)
         log.advance(3601)
     assert 1 <= sum("compacted up to" in message for message in caplog.messages) <= 4
+
+
+def test_a_stuck_swap_does_not_stop_the_compaction_of_other_logs():
+    log, other = SimulatedPartition(cleanup_policy=COMPACT), TP._replace(partition=1)
+    log.manager.create(other, TOPIC_ID, log.config)
+    log.faults.fails = lambda call, path: call == "rename" and path.startswith(log.directory) and ".cleaned" in path
+    for partition in (TP, other):
+        for _ in range(2):
+            log.manager.begin_append(partition, make_batch(), 0)
+        log.manager.log(partition).roll()
+        log.advance(0)
+        log.advance(15)
+    assert log.manager.size_bytes(other) == len(make_batch())
+    assert (list(log.read_committed()), log.problems()) == ([0, 1], {"compaction"})
+    log.faults.fails = None
+    for _ in range(4):
+        log.advance(31)
+    assert (list(log.read_committed()), log.problems(), log.files(".cleaned", ".swap")) == ([1], set(), {})

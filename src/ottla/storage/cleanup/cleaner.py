@@ -51,7 +51,7 @@ class CompactedLogs(Protocol):
 class _Pass:
     """The progress of one compaction pass."""
 
-    __slots__ = ("began", "compaction", "group", "is_over", "log", "partition", "size_before", "steps")
+    __slots__ = ("began", "compaction", "group", "is_over", "is_stuck", "log", "partition", "size_before", "steps")
 
     def __init__(self, log: PartitionLog, compaction: Compaction, began: float) -> None:
         self.log = log
@@ -60,6 +60,8 @@ class _Pass:
         self.steps: Iterator[CleanedGroup | None] = compaction.steps()
         self.group: CleanedGroup | None = None
         self.is_over = False
+        self.is_stuck = False
+        """True once a step of a swap has failed. Other logs are then compacted, and the pass ends with that swap."""
         self.began = began
         self.size_before = log.size_bytes
 
@@ -170,7 +172,7 @@ class Cleaner:
         self._background.submit(partial(_work, current), partial(self._on_work_done, current))
 
     def _on_work_done(self, current: _Pass, error: BaseException | None) -> None:
-        if error is not None or not self._should_continue(current):
+        if error is not None or current.is_stuck or not self._should_continue(current):
             self._end(current, error)
         elif current.group is not None:
             self._commit(current, current.group)
@@ -225,6 +227,9 @@ class Cleaner:
 
         self._mark_uncleanable(current.partition, error)
         self._timers.call_at(self._context.clock.monotonic() + RETRY_SECONDS, resume)
+        if not current.is_stuck:
+            current.is_stuck = True
+            self._set_idle(None)
 
     def _is_deleted(self, current: _Pass) -> bool:
         return self._logs.find_opened(current.partition) is not current.log
@@ -263,6 +268,8 @@ class Cleaner:
         log, compaction = current.log, current.compaction
         compaction.release()
         log.is_compacting = False
+        if current.is_stuck:  # its swap has left no output, and another pass may be running
+            return
         if error is None and current.is_over and not self._is_deleted(current):
             self._on_cleaned(current)
             return
