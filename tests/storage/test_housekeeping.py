@@ -12,6 +12,7 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import TopicId, TopicPartition
+from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes
 
 SEGMENT_BYTES = 200
@@ -226,6 +227,7 @@ def test_flush_ms_may_be_set_later(tmp_path: Path) -> None:
     kept.advance(5)
     assert kept.manager.log(TP).flushed_offset == 0
     kept.manager.configure(TP, LogConfig(flush_ms=100))
+    kept.advance(0)
     kept.advance(0.1)
     assert kept.manager.log(TP).flushed_offset == 1
 
@@ -259,3 +261,18 @@ def test_segment_is_over_after_its_time_less_its_share_of_the_jitter(tmp_path: P
     assert min(lives) >= 2
     assert max(lives) <= 11
     assert len(lives) > 3, "partitions do not roll all at once"
+
+
+def test_retention_keeps_a_record_that_arrives_after_its_scan():
+    log = SimulatedPartition(fsync=False, retention_ms=HOUR_MS)
+    log.append(b"old", timestamp_ms=log.clock.wall_ms())
+    log.clock.advance(3601)
+    log.disk_clock.advance(3601)
+    log.manager.run_maintenance()
+    scans = [log.offload.work.popleft() for _ in list(log.offload.work)]
+    for work, _ in scans:
+        work()
+    log.append(b"from a clock that is slightly ahead", timestamp_ms=log.clock.wall_ms() + 500)
+    for _, done in scans:
+        done(None)
+    assert 1 in log.read_committed()

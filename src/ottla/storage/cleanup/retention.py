@@ -390,5 +390,6 @@ def _merge(segment: Segment, found: SegmentInfo | None, now_ms: int) -> SegmentI
     modified_ms = now_ms
     if found is not None:
         timestamp_ms = max(timestamp_ms, found.max_timestamp_ms)
-        modified_ms = found.modified_ms
+        if found.size_bytes >= segment.size_bytes:  # otherwise it was appended to since
+            modified_ms = found.modified_ms
     return SegmentInfo(segment.next_offset, segment.size_bytes, timestamp_ms, modified_ms)
