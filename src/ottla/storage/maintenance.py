@@ -190,6 +190,8 @@ class LogMaintenance:
             log_format.apply_retention()
 
     def _clean(self) -> None:
+        if self._retention is not None:
+            self._retention.resume()
         if self._cleaner is None:
             if not self.compacted_logs():
                 return
@@ -284,7 +286,10 @@ class LogMaintenance:
                 with suppress(KafkaStorageError):  # the manager logs it
                     self._logs.log(partition)
         logs = (opened.get(partition) for partition, _ in locations)
-        return [log for log in logs if log is not None and len(log.segments) > 1]
+        return [log for log in logs if log is not None and len(log.segments) > 1 and not self._awaits_retention(log)]
+
+    def _awaits_retention(self, log: PartitionLog) -> bool:
+        return self._retention is not None and self._retention.awaits(log)
 
     def _scan_unopened(self, unknown: list[tuple[TopicPartition, PartitionLocation]]) -> None:
         """On a thread, find the unopened logs that have inactive segments."""

@@ -606,3 +606,16 @@ def test_a_stuck_swap_does_not_stop_the_compaction_of_other_logs():
     for _ in range(4):
         log.advance(31)
     assert (list(log.read_committed()), log.problems(), log.files(".cleaned", ".swap")) == ([1], set(), {})
+
+
+def test_retention_gets_its_turn_on_a_log_that_keeps_the_cleaner_busy():
+    log = SimulatedPartition(
+        cleanup_policy=("compact", "delete"),
+        retention_ms=300_000,
+        internal_segment_bytes=2000,
+        properties={"log.cleaner.io.max.bytes.per.second": "100"},
+    )
+    for key in range(120):
+        log.append(bytes(500), key=b"%d" % key, timestamp_ms=log.clock.wall_ms())
+        log.advance(10)
+    assert log.logs.offsets(TP).log_start_offset > 0

@@ -158,7 +158,18 @@ class _Scan(NamedTuple):
 class RetentionManager:
     """Applies retention to all logs, one pass at a time. Called on the event loop."""
 
-    __slots__ = ("_background", "_context", "_deletions", "_has_failed", "_logs", "_queue", "_warned", "is_running")
+    __slots__ = (
+        "_awaited",
+        "_background",
+        "_context",
+        "_deletions",
+        "_has_failed",
+        "_logs",
+        "_queue",
+        "_skipped",
+        "_warned",
+        "is_running",
+    )
 
     def __init__(
         self, logs: RetentionTargets, context: LogContext, background: BackgroundTasks, deletions: DeletionQueue
@@ -170,6 +181,10 @@ class RetentionManager:
         self._queue: deque[RetentionTarget] = deque()
         self._has_failed = False
         """True if the current pass has failed for any log."""
+        self._skipped: set[PartitionLog] = set()
+        """The logs whose expired segments the current pass had to leave to the cleaner."""
+        self._awaited: set[PartitionLog] = set()
+        """Those of the previous pass."""
         self._warned: set[str] = set()
         """Segments whose future timestamps were already logged."""
         self.is_running = False
@@ -182,10 +197,20 @@ class RetentionManager:
         self._queue.extend(target for target in self._logs.retention_targets() if _may_expire(target))
         self._next()
 
+    def awaits(self, log: PartitionLog) -> bool:
+        """True if a log must not be compacted again yet, or a busy cleaner would keep its expired segments forever."""
+        return log in self._awaited or log in self._skipped
+
+    def resume(self) -> None:
+        """Start a pass if the cleaner has finished with an awaited log."""
+        if not all(log.is_compacting for log in self._awaited):
+            self.apply_retention()
+
     def _next(self) -> None:
         self.is_running = bool(self._queue) and not self._background.is_stopping
         if not self.is_running:
             self._queue.clear()
+            self._awaited, self._skipped = self._skipped, set()
             if not self._has_failed:
                 self._context.health.resolve("retention", "pass")
             return
@@ -237,7 +262,7 @@ class RetentionManager:
                 return
             log = self._logs.log(partition)
         is_recreated = scan.target.log not in (None, log)
-        if is_recreated or log.is_compacting or log.is_deleting or log.failure is not None:
+        if is_recreated or log.is_deleting or log.failure is not None:
             return
         if log.directory.endswith(FUTURE_SUFFIX):  # about to be renamed, which the queued deletions would miss
             return
@@ -252,7 +277,9 @@ class RetentionManager:
             high_watermark=log.high_watermark,
             now_ms=now_ms,
         )
-        if expired.segments:
+        if expired.segments and log.is_compacting:
+            self._skipped.add(log)
+        elif expired.segments:
             self._remove(log, expired)
 
     def _decide(self, target: RetentionTarget, infos: Sequence[SegmentInfo], end: int) -> Expired:
