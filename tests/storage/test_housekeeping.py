@@ -276,3 +276,21 @@ def test_retention_keeps_a_record_that_arrives_after_its_scan():
     for _, done in scans:
         done(None)
     assert 1 in log.read_committed()
+
+
+def test_reconfiguring_all_partitions_reads_each_config_a_fixed_number_of_times():
+    reads = []
+
+    class CountingConfig(LogConfig):
+        @property
+        def flush_ms(self):
+            reads.append(self)
+            return 5000
+
+    log, partitions = SimulatedPartition(), [TopicPartition("many", number) for number in range(50)]
+    for partition in partitions:
+        log.manager.create(partition, OTHER_ID, CountingConfig())
+    for partition in partitions:
+        log.manager.configure(partition, CountingConfig())
+    log.advance(0)
+    assert len(reads) <= 3 * len(partitions)

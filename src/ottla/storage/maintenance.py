@@ -66,6 +66,7 @@ class LogMaintenance:
         "_context",
         "_deletions",
         "_formats",
+        "_is_flush_ms_stale",
         "_logs",
         "_registry",
         "_retention",
@@ -95,6 +96,7 @@ class LogMaintenance:
         self._scheduler: Scheduler | None = None
         self._scrubber: Scrubber | None = None
         self._cleaner: Cleaner | None = None
+        self._is_flush_ms_stale = False
         self._clean_offsets: dict[TopicPartition, int] = {}
         """Each log's first dirty offset. Owned by the cleaner once that exists."""
 
@@ -153,14 +155,19 @@ class LogMaintenance:
             self._scheduler.stop()
 
     def note_flush_ms(self) -> None:
-        """Reschedule after a log's `flush.ms` changed."""
-        if self._scheduler is not None:
-            self._scheduler.change_interval(FLUSH_TASK, self._shortest_flush_ms())
+        """Reschedule after a log's `flush.ms` changed: once for all logs that change together."""
+        if self._scheduler is not None and not self._is_flush_ms_stale:
+            self._is_flush_ms_stale = True
+            self._context.offload.call_soon(partial(self._reschedule_flushes, self._scheduler))
+
+    def _reschedule_flushes(self, scheduler: Scheduler) -> None:
+        self._is_flush_ms_stale = False
+        scheduler.change_interval(FLUSH_TASK, self._shortest_flush_ms())
 
     def note_new_flush_ms(self, flush_ms: int) -> None:
         """Reschedule for a new log's `flush.ms`."""
-        if flush_ms < INT64_MAX and self._scheduler is not None:
-            self._scheduler.change_interval(FLUSH_TASK, min(flush_ms, self._shortest_flush_ms() or INT64_MAX))
+        if flush_ms < INT64_MAX:
+            self.note_flush_ms()
 
     def forget(self, partition: TopicPartition) -> None:
         """Drop the state of a deleted partition, whose name may be reused."""
