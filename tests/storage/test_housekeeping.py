@@ -278,6 +278,14 @@ def test_retention_keeps_a_record_that_arrives_after_its_scan():
     assert 1 in log.read_committed()
 
 
+def test_a_segment_without_timestamps_rolls_by_its_age():
+    log = SimulatedPartition(segment_ms=HOUR_MS)
+    for _ in range(10):
+        log.append(b"value", timestamp_ms=-1)
+        log.advance(1000)
+    assert [segment.base_offset for segment in log.manager.log(TP).segments] == [0, 4, 8]
+
+
 def test_reconfiguring_all_partitions_reads_each_config_a_fixed_number_of_times():
     reads = []
 

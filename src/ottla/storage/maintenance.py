@@ -3,7 +3,7 @@
 | Task | Interval |
 | --- | --- |
 | Flush of rolled and journaled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
-| Retention | `log.retention.check.interval.ms` |
+| Retention, and rolls of segments without timestamps | `log.retention.check.interval.ms` |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
 | Check for corruption | A week |
@@ -34,6 +34,7 @@ from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.roll_limits import is_old_without_timestamps
 from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.checkpointer import Checkpointer
@@ -115,11 +116,9 @@ class LogMaintenance:
         scheduler.add("journals", logs.journals.maintain, checkpoint_ms)
         scheduler.add("checkpoints", self._checkpointer.write_soon, checkpoint_ms)
         scheduler.add("boot id", logs.record_boot, checkpoint_ms)
-        scheduler.add(
-            "retention",
-            partial(self._start_task, "retention", self._apply_retention),
-            settings.integer("log.retention.check.interval.ms"),
-        )
+        retention_ms = settings.integer("log.retention.check.interval.ms")
+        scheduler.add("rolls", self._roll_without_timestamps, retention_ms)
+        scheduler.add("retention", partial(self._start_task, "retention", self._apply_retention), retention_ms)
         scheduler.add("producers", logs.expire_producers, settings.integer("producer.id.expiration.check.interval.ms"))
         scheduler.add(FLUSH_TASK, self._flush_due, self._shortest_flush_ms())
         scheduler.add(
@@ -195,6 +194,13 @@ class LogMaintenance:
         self._retention.apply_retention()
         for log_format in self._formats.in_use():
             log_format.apply_retention()
+
+    def _roll_without_timestamps(self) -> None:
+        now_ms = self._context.clock.wall_ms()
+        for log in self._logs.opened.values():
+            if log.failure is None and is_old_without_timestamps(log.active, log.config, now_ms):
+                with suppress(KafkaStorageError):  # the next run repeats it, and appends report a failing disk
+                    log.roll()
 
     def _clean(self) -> None:
         if self._retention is not None:

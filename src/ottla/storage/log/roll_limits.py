@@ -36,6 +36,12 @@ class RollLimits:
         )
 
 
+def is_old_without_timestamps(active: Segment, config: LogConfig, now_ms: int) -> bool:
+    """True if a segment is due to roll by age, which `should_roll` cannot tell from batches that have no timestamp."""
+    first_ms = active.rolling_timestamp_ms
+    return first_ms is not None and first_ms < 0 and now_ms - active.created_ms > _max_age_ms(active, config)
+
+
 def _max_age_ms(active: Segment, config: LogConfig) -> int:
     """Return the active segment's maximum age: `segment.ms` minus its share of the jitter."""
     age_ms = config.segment_ms
