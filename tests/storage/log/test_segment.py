@@ -18,7 +18,8 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import find_timestamp
-from tests.storage.harness import golden_lines, make_batch, open_log
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import TP, golden_lines, make_batch, open_log
 
 FILES = LocalFileSystem()
 CASES = [case for case in golden_lines("indexes") if case["kind"] == "segment"]
@@ -196,3 +197,17 @@ def test_a_small_fetch_of_an_indexed_batch_takes_one_read(tmp_path, monkeypatch)
     assert log.read(2, ReadLimit(16_384, 4, True)).spans == (batches[2],)
     assert os.pread.call_count == 1
     log.close()
+
+
+def test_an_index_is_rebuilt_past_a_batch_whose_offset_does_not_fit_it():
+    log = SimulatedPartition(index_interval_bytes=0)
+    for _ in range(4):
+        log.append(b"value")
+    log.manager.log(TP).roll()
+    log.append(b"in the next segment")
+    path, position, _ = log.locate(3)
+    log.stop()
+    log.flip(path, position + 2)  # no checksum covers the base offset
+    log.disk.remove(path.replace(".log", ".index"))
+    log.start()
+    assert log.logs.read(TP, 2, ReadLimit(1, 5, True)).size_bytes

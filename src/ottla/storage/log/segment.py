@@ -422,7 +422,8 @@ class Segment:
         self.reset()
         try:
             for span in walk_batches(self.file.get(), 0, size_bytes):
-                if span.last_offset < self.next_offset:  # corruption that the CRC misses; index offsets must increase
+                # Corruption that the CRC misses: index offsets must increase, and fit in 4 bytes.
+                if span.last_offset < self.next_offset or not self.can_hold(span.last_offset):
                     self.size_bytes += span.size_bytes
                     continue
                 self.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
