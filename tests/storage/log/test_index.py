@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -159,3 +160,19 @@ def test_lookups_cover_stored_and_added_entries(tmp_path):
     for offset, position, timestamp_ms in rows:
         assert offsets.lookup(offset + 1) == (offset, position)
         assert times.lookup(timestamp_ms + 1) == (timestamp_ms, offset)
+
+
+def test_checking_the_order_builds_no_object_per_entry(tmp_path):
+    offsets, times = offset_index(tmp_path, max_size_bytes=1 << 20), time_index(tmp_path, max_size_bytes=1 << 20)
+    for number in range(1, 5000):
+        offsets.append(number, 4096 * number)
+        times.maybe_append(number << 30, number)
+    offsets.store()
+    times.store()
+    tracemalloc.start()
+    try:
+        offsets.check_order(1 << 30)
+        times.check_order()
+        assert tracemalloc.get_traced_memory()[1] < 40_000
+    finally:
+        tracemalloc.stop()

@@ -12,14 +12,10 @@ are not preallocated; recovery rebuilds them. They are trusted after a clean shu
 
 from __future__ import annotations
 
-import operator
-import sys
 from abc import ABC, abstractmethod
-from array import array
-from itertools import islice
 from typing import Final, NamedTuple
 
-from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
+from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from mypy_extensions import i32, i64
 
 from ottla.model import NO_TIMESTAMP_MS
@@ -297,8 +293,7 @@ class OffsetIndex(_IndexFile):
 
     def check_order(self, log_bytes: int) -> None:
         """Raise `CorruptIndex` for entries that are out of order or point past `log_bytes`."""
-        offsets, positions = _columns(self._entries, 2)
-        if not _is_rising(offsets) or not _is_rising(positions) or positions[-1:] >= [log_bytes]:
+        if not _has_offset_order(self._entries) or (self._count and self[self._count - 1].position >= log_bytes):
             raise CorruptIndex(f"{self.path} has entries out of order, or past the log's {log_bytes} bytes")
 
     def _offset_at(self, slot: int) -> int:
@@ -378,9 +373,7 @@ class TimeIndex(_IndexFile):
 
     def check_order(self) -> None:
         """Raise `CorruptIndex` for entries out of order."""
-        high, low, offsets = _columns(self._entries, 3)
-        timestamps = [(above << 32) | (below & _LOW_32_BITS) for above, below in zip(high, low, strict=True)]
-        if not _is_rising(timestamps) or any(map(operator.gt, offsets, islice(offsets, 1, None))):
+        if not _has_time_order(self._entries):
             raise CorruptIndex(f"{self.path} has entries out of order")
 
     def _offset_at(self, slot: int) -> int:
@@ -394,16 +387,27 @@ class TimeIndex(_IndexFile):
         return [self[slot] for slot in range(len(self))]
 
 
-def _columns(entries: bytes, count: int) -> list[list[int]]:
-    """Return the 4-byte columns of big-endian entries."""
-    numbers = array("i", entries)
-    if sys.byteorder == "little":
-        numbers.byteswap()
-    return [numbers[column::count].tolist() for column in range(count)]
+def _has_offset_order(entries: bytes) -> bool:
+    """True if offsets and positions increase. A native loop, as it checks megabytes on the event loop."""
+    at: i64 = 0
+    while at < len(entries) - _OFFSET_ENTRY_BYTES:
+        if read_i32_be(entries, at) >= read_i32_be(entries, at + _OFFSET_ENTRY_BYTES):
+            return False
+        at += 4
+    return True
 
 
-def _is_rising(numbers: list[int]) -> bool:
-    return all(map(operator.lt, numbers, islice(numbers, 1, None)))
+def _has_time_order(entries: bytes) -> bool:
+    """True if timestamps increase and offsets do not decrease."""
+    at: i64 = 0
+    while at < len(entries) - _TIME_ENTRY_BYTES:
+        following = at + _TIME_ENTRY_BYTES
+        if read_i64_be(entries, at) >= read_i64_be(entries, following):
+            return False
+        if read_i32_be(entries, at + 8) > read_i32_be(entries, following + 8):
+            return False
+        at = following
+    return True
 
 
 def is_relative_offset(offset: int, base_offset: int) -> bool:
