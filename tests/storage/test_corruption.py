@@ -3,6 +3,7 @@
 import gzip
 import struct
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -271,6 +272,24 @@ def test_a_marker_that_is_lost_after_retention_took_the_first_batch_exposes_noth
     check_starts_offline(log)
     log.repair()
     assert log.read_committed() == {3: b"committed"}
+
+
+def test_restoring_a_segment_does_not_expose_a_transaction_that_was_aborted_without_it():
+    log = SimulatedPartition()
+    for append in (log.append, partial(log.append_transactional, 1), log.append):
+        append(b"value")
+        log.manager.checkpoint()
+        log.manager.log(TP).roll()
+    log.kill()
+    path = log.locate(1)[0]
+    backup = log.disk.read(path)
+    log.disk.remove(path)
+    log.start()
+    log.end_transaction(1, commit=False)
+    log.stop()
+    log.disk.write(path, backup)
+    log.start()
+    assert list(log.read_committed()) == [0, 2]
 
 
 def test_a_batch_that_a_power_cut_took_before_a_roll_is_no_duplicate():

@@ -1,6 +1,6 @@
 """Tells transaction markers that compaction removed from those that were lost with a deleted or truncated segment.
 
-Both leave gaps, so missing offsets prove nothing. But it keeps a marker as long as any batch of its
+Both leave gaps, so missing offsets prove nothing. But compaction keeps a marker as long as any batch of its
 transaction, and the producer snapshot at the next segment's base offset shows which transactions had ended by then.
 """
 
@@ -34,15 +34,19 @@ def ends_early(filesystem: FileSystem, segment: Segment) -> bool:
     return False  # corrupt, which is for the scrubber to report
 
 
-def skip_deleted_batches(producers: ProducerStates, segments: Sequence[Segment]) -> None:
+def skip_deleted_batches(
+    filesystem: FileSystem, directory: str, producers: ProducerStates, segments: Sequence[Segment], following: int
+) -> None:
     """Let each open transaction begin at its first batch in `segments`, and forget those that have none.
 
-    A snapshot can list a transaction whose batches were deleted since, and then its marker too. Replay would never end
-    it. Raises `KafkaStorageError`, `OSError`.
+    An old snapshot can list a transaction whose batches were deleted since, and then its marker too. Replay would never
+    end it. One that the snapshot at `following` confirms is kept, because a missing segment may yet be restored.
+    Raises `KafkaStorageError`, `OSError`.
     """
-    for producer_id, first_offset in producers.open_transactions.items():
-        remaining = _find_transactional_batch(segments, producer_id, first_offset)
-        if remaining != first_offset:
+    begun = producers.open_transactions
+    for producer_id in _find_ended(filesystem, directory, following, begun, if_unknown=True):
+        remaining = _find_transactional_batch(segments, producer_id, begun[producer_id])
+        if remaining != begun[producer_id]:
             producers.move_txn_start(producer_id, remaining)
 
 
@@ -63,11 +67,17 @@ def ended_before(filesystem: FileSystem, directory: str, offset: int, first_offs
 
     Raises `OSError`.
     """
+    return _find_ended(filesystem, directory, offset, first_offsets, if_unknown=False)
+
+
+def _find_ended(
+    filesystem: FileSystem, directory: str, offset: int, first_offsets: Mapping[int, int], *, if_unknown: bool
+) -> list[int]:
     if not first_offsets:
         return []
     try:
         states = decode_snapshot(filesystem.read(snapshot_path(directory, offset)))
     except (FileNotFoundError, CorruptSnapshot):
-        return []
+        return list(first_offsets) if if_unknown else []
     later = {one.producer_id: one.current_txn_first_offset for one in states}
     return [one for one, first in first_offsets.items() if (begun := later.get(one)) is None or begun > first]

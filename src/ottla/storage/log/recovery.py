@@ -414,7 +414,13 @@ class _Loader:
             if segment.next_offset > from_offset:
                 self._replay(producers, segment, from_offset, None)
         if any(from_offset < segment.base_offset for segment in self._segments[: slot + 1]):  # may be compacted
-            skip_deleted_batches(producers, segments)
+            self._skip_deleted_batches(producers, slot, end)
+
+    def _skip_deleted_batches(self, producers: ProducerStates, count: int, following: int) -> None:
+        if producers.has_transactions:
+            skip_deleted_batches(
+                self._context.filesystem, self._directory, producers, self._segments[:count], following
+            )
 
     def _load_snapshot(self, producers: ProducerStates, end: int) -> int:
         """Load the latest valid snapshot at or below `end` and return its offset. Deletes corrupt ones."""
@@ -468,7 +474,7 @@ class _Loader:
             size_bytes, following = segment.size_bytes, later[0].base_offset if later else NO_FOLLOWING
             replay_segment(segment, self._producers, self._epochs, following, None if index else self._resume)
             if later:
-                skip_deleted_batches(self._producers, self._segments[: slot + index + 1])
+                self._skip_deleted_batches(self._producers, slot + index + 1, following)
             if segment.size_bytes < size_bytes:
                 self._truncate(segment, [] if segment.next_offset == following else later)
             elif later and segment.next_offset < following:
@@ -530,7 +536,7 @@ class _Loader:
                     producers = ProducerStates(_NEVER_MS)
                     self._load_producers(producers, slot)
                     self._replay(producers, segment, segment.base_offset, None)
-                    skip_deleted_batches(producers, self._segments[: slot + 1])
+                    self._skip_deleted_batches(producers, slot + 1, segment.next_offset)
                     if problem := self._find_lost_marker(producers, segment.next_offset):
                         raise self._tail.corrupt(problem)
 
