@@ -1,6 +1,7 @@
 """A failed fsync leaves pages that read correctly but are not on disk. No later record may depend on them."""
 
 import asyncio
+from random import Random
 
 import pytest
 
@@ -65,6 +66,21 @@ async def test_a_log_is_written_again_after_a_sync_of_the_volume(world, client):
         await client.append(partition)
     await restart(world)
     await check_later_records_survive(world, client, partition)
+
+
+@simulated()
+async def test_a_retry_is_not_acknowledged_by_a_sync_of_the_volume(world, client):
+    partition, *_ = (await client.create("t", 300, {})).partitions
+    await asyncio.sleep(1)
+    world.device.can_sync_volume = True
+    writes, path = client.new_writes(partition, producer=(7, 0)), f"/data/t-0/{0:020}.log"
+    fail_once(world, path)
+    with pytest.raises(KafkaStorageError):
+        await client.produce(partition, writes, sequence=0)
+    await restart(world)
+    await client.produce(partition, writes, sequence=0)
+    disk = world.machine.disk
+    assert all(disk.cut_power(Random(seed)).read(path) == disk.read(path) for seed in range(5))
 
 
 @simulated()

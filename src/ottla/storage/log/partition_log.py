@@ -73,6 +73,7 @@ class PartitionLog:
         "_flushing",
         "_is_append_failing",
         "_pending",
+        "_recovered_offset",
         "_roll_limits",
         "_segments",
         "active",
@@ -150,6 +151,7 @@ class PartitionLog:
         self._pending: deque[Ticket] = deque()
         self._flushing: FlushWork | None = None
         self._is_append_failing = False
+        self._recovered_offset = 0
         self.active = segments[-1]
         self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
         self._roll_limits = RollLimits(self.active, self.config)
@@ -336,7 +338,7 @@ class PartitionLog:
 
     def _duplicate_ticket(self, duplicate: ProducedBatch) -> Ticket:
         """Return the original batch's offsets. The original may still be waiting for its flush."""
-        is_durable = duplicate.last_offset < self.high_watermark
+        is_durable = duplicate.last_offset < self.high_watermark and self.flushed_offset >= self._recovered_offset
         ticket = Ticket(
             self._context.offload,
             duplicate.first_offset,
@@ -549,6 +551,10 @@ class PartitionLog:
         if self.has_unflushed and self.failure is None and now - self.last_timed_flush >= self.config.flush_ms / 1000:
             self.last_timed_flush = now
             self._context.schedule_flush(self)
+
+    def note_unsynced_from(self, offset: int) -> None:
+        """Record that recovery has left the records from `offset` on to the next flush. Their retries wait for it."""
+        self._recovered_offset, self.flushed_offset = self.log_end_offset, offset
 
     def sync_now(self) -> None:
         """Sync the unflushed segments on this thread, without completing tickets. Raises `OSError`."""

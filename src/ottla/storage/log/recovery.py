@@ -145,6 +145,7 @@ class _Loader:
         "_segments",
         "_tail",
         "_truncated_bytes",
+        "_unsynced_offset",
     )
 
     def __init__(
@@ -159,6 +160,7 @@ class _Loader:
         self._context = context
         self._open_files = open_files
         self._truncated_bytes = 0
+        self._unsynced_offset: int | None = None
         self._has_lost_segment = False
         self._lacks_epochs = False
         self._corrupt_txn_indexes: list[Segment] = []
@@ -220,6 +222,8 @@ class _Loader:
             producers=self._producers,
         )
         log.truncated_bytes = self._truncated_bytes
+        if self._unsynced_offset is not None:
+            log.note_unsynced_from(self._unsynced_offset)
         log.pending_flush.has_epoch = self._lacks_epochs
         if is_reset or not log.size_bytes:  # an earlier attempt may have created the segment
             log.pending_flush.add_created((), self._parent_directories())
@@ -489,20 +493,20 @@ class _Loader:
                 self._replace_snapshot(following)
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
-            if point.is_cached and self._context.syncs_appends and MARK not in self._names:
-                self._write_unflushed_again(max(point.durable_offset, point.log_start_offset))
+            durable_offset = max(point.durable_offset, point.log_start_offset)
+            is_in_doubt = point.is_cached and self._context.syncs_appends and MARK not in self._names
+            if is_in_doubt and self._segments[-1].next_offset > durable_offset:
+                self._write_unflushed_again(durable_offset)
+                if is_on_disk:  # syncing each of so many logs now would stall the event loop
+                    self._unsynced_offset = durable_offset
             self._sync(self._segments[slot:], is_on_disk=is_on_disk)
             if not is_on_disk or self._epochs.entries != known_epochs:
                 self._write_epochs(self._epochs.store)
 
     def _write_unflushed_again(self, durable_offset: int) -> None:
-        """The killed process may have had no time to record that its last fsync failed.
-
-        After a sync of the volume, these writes wait for the log's next flush, which precedes any acknowledgement.
-        """
+        """The killed process may have had no time to record that its last fsync failed."""
         resume = self._resume
-        if self._segments[-1].next_offset > durable_offset:
-            write_file_again(self._context.filesystem, f"{self._directory}/{PARTITION_METADATA}")
+        write_file_again(self._context.filesystem, f"{self._directory}/{PARTITION_METADATA}")
         for segment in self._segments[self._first_from(max(durable_offset, resume.base_offset if resume else 0)) :]:
             if segment.next_offset > durable_offset:
                 start = segment.position_of(durable_offset) if durable_offset > segment.base_offset else 0
