@@ -74,12 +74,12 @@ def contents(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def start(data):
+def start(data, filesystem=None):
     """Start and stop a broker, and return its topics."""
 
     async def run():
         config = BrokerConfig.from_properties({"log.dirs": str(data), "listeners": "PLAINTEXT://127.0.0.1:0"})
-        server = Server(config)
+        server = Server(config, filesystem=filesystem)
         await server.start()
         names = sorted(topic.name for topic in server.broker.metadata.view.topics())
         await server.stop()
@@ -218,7 +218,8 @@ def test_an_interrupted_cut_can_be_repeated(data, cut_at):
     assert start(data) == ["a"]
 
 
-def test_producer_ids_and_leader_epochs_are_not_reused_after_a_cut(data):
+@pytest.mark.parametrize("remedy", ["cut", "restore"])
+def test_producer_ids_and_leader_epochs_are_not_reused_after_lost_metadata(original, data, remedy):
     async def produce():
         async with running_broker({"log.dirs": str(data)}) as running, Producer(running.address) as producer:
             sent = await (await producer.send("a", b"value"))
@@ -226,13 +227,27 @@ def test_producer_ids_and_leader_epochs_are_not_reused_after_a_cut(data):
 
     sizes = {path: path.stat().st_size for path in (data / METADATA).glob("*.log")}
     _, first_epoch = asyncio.run(produce())
-    for path in (data / METADATA).glob("*.log"):
-        os.truncate(path, sizes.get(path, 0))
-    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    if remedy == "cut":
+        for path in (data / METADATA).glob("*.log"):
+            os.truncate(path, sizes.get(path, 0))
+        (data / ".ottla-metadata-checkpoint").unlink()  # as if the broker had crashed before a checkpoint
+        assert tool(data, "repair", "--cut-metadata")[0] == 0
+    else:
+        shutil.rmtree(data / METADATA)
+        shutil.copytree(original / METADATA, data / METADATA)
     offset, epoch = asyncio.run(produce())
     assert offset == 1
     assert epoch > first_epoch
     assert asyncio.run(produce()) == (2, epoch + 2)
+
+
+def test_a_broker_starts_after_a_cut_without_space_for_a_snapshot(data):
+    segment(data, "d").unlink()
+    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    faults = Faults(Random(0))
+    faults.fails = lambda _, path: ".checkpoint" in path and path.endswith(".tmp")
+    assert start(data, FaultyFileSystem(LocalFileSystem(), faults)) == list("abc")
+    assert (data / METADATA / "cut").exists()
 
 
 def test_a_log_that_begins_at_offset_1_is_complete(tmp_path):

@@ -290,7 +290,9 @@ class LocalEngine:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
         skip_lost_ids(self._metadata)
-        self._metadata_log.forget_cut()
+        with suppress(OSError):  # as on a full disk; the next startup skips more ids
+            self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
+            self._metadata_log.forget_cut()
 
     def _adopt_jafka_logs(self, logs: Sequence[TopicPartition]) -> None:
         from ottla.broker.adapters.jafka_topics import take_over  # rarely needed

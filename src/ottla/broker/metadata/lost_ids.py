@@ -19,7 +19,7 @@ PRODUCER_ID_MARGIN: Final = 1_000_000_000
 
 
 def skip_lost_ids(controller: LocalController) -> None:
-    """Durable on return. The broker must be registered. Raises `KafkaStorageError`, `OSError`."""
+    """The broker must be registered. Raises `KafkaStorageError`."""
     state = controller.state
     next_id = state.next_producer_id + PRODUCER_ID_MARGIN
     record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
@@ -27,4 +27,3 @@ def skip_lost_ids(controller: LocalController) -> None:
     for topic in list(state.topics()):
         raised = [one._replace(leader_epoch=one.leader_epoch + EPOCH_MARGIN) for one in topic.partitions]
         controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))
-    controller.snapshot()  # which also keeps these records from a later cut
