@@ -183,6 +183,26 @@ def test_corruption_of_either_is_repaired_without_loss(data, find):
     assert start(data) == list("abcd")
 
 
+def test_a_corrupt_quorum_state_is_repaired_without_loss(data):
+    path = data / METADATA / "quorum-state"
+    flip(path, 2)
+    assert str(path) in refusal(data)
+    assert (tool(data, "verify")[0], tool(data, "repair")[0]) == (1, 0)
+    assert start(data) == list("abcd")
+
+
+def test_a_corrupt_last_batch_that_a_snapshot_covers_is_repaired_without_loss(data):
+    async def snapshot():
+        async with running_broker({"log.dirs": str(data)}) as running:
+            running.broker.metadata.snapshot()
+
+    asyncio.run(snapshot())
+    flip(max((data / METADATA).glob("*.log")), -5)
+    assert tool(data, "repair")[0] == 0
+    assert tool(data, "verify") == (0, [])
+    assert start(data) == list("abcd")
+
+
 def test_repairing_an_index_does_not_hide_a_missing_end(data):
     segment(data, "d").unlink()
     min((data / METADATA).glob("*.index")).write_bytes(b"invalid")

@@ -88,10 +88,10 @@ def read_quorum_state(filesystem: FileSystem, path: str) -> QuorumState | None:
     if not filesystem.exists(path):
         return None
     try:
-        text = filesystem.read(path).decode()
-    except UnicodeDecodeError as error:
-        raise CorruptQuorumState(f"{FILE_NAME} is not text") from error
-    return parse_quorum_state(text)
+        return parse_quorum_state(filesystem.read(path).decode())
+    except (CorruptQuorumState, UnicodeDecodeError) as error:
+        cause = error.__cause__ or error
+        raise CorruptQuorumState(f"{path} cannot be read: {cause}; run `ottla storage repair`") from error
 
 
 def write_quorum_state(filesystem: FileSystem, path: str, state: QuorumState) -> None:

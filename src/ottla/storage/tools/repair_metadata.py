@@ -22,6 +22,8 @@ from ottla.storage.log.corruption import REMOVED_SUFFIX
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN
+from ottla.storage.logdir.quorum_state import FILE_NAME as QUORUM_STATE
+from ottla.storage.logdir.quorum_state import CorruptQuorumState, read_quorum_state
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.repair_segments import Edit, apply_edits
 
@@ -96,11 +98,13 @@ class _Span(NamedTuple):
 def plan_metadata_repair(filesystem: FileSystem, path: str) -> MetadataRepair:
     """Read all snapshots and segments of a metadata log. Raises `OSError`."""
     was_clean = filesystem.exists(f"{path.rpartition('/')[0]}/{CLEAN_SHUTDOWN}")
-    plan = MetadataRepair(path, known_end_offset=read_durable_offset(filesystem, path, was_clean=was_clean))
+    durable_offset = read_durable_offset(filesystem, path, was_clean=was_clean)
+    plan = MetadataRepair(path, known_end_offset=durable_offset)
+    _check_quorum_state(filesystem, plan)
     _check_snapshots(filesystem, plan)
     segments = MetadataSegments(filesystem, path)
     spans = _read_spans(filesystem, segments)
-    first_lost = _follow_log(plan, segments, spans)
+    first_lost = _follow_log(plan, segments, spans, is_end_known=durable_offset > 0)
     for span in spans:
         plan.known_end_offset = max(plan.known_end_offset, span.next_offset)
     if first_lost is not None:
@@ -108,6 +112,15 @@ def plan_metadata_repair(filesystem: FileSystem, path: str) -> MetadataRepair:
     elif plan.end_offset < plan.known_end_offset:
         plan.cause = f"it lacks {describe_offsets(range(plan.end_offset, plan.known_end_offset))}"
     return plan
+
+
+def _check_quorum_state(filesystem: FileSystem, plan: MetadataRepair) -> None:
+    path = f"{plan.path}/{QUORUM_STATE}"
+    try:
+        read_quorum_state(filesystem, path)
+    except CorruptQuorumState:
+        problem = "is corrupt; without it, startup takes the leader epoch from the log"
+        plan.removed_files.append(Finding(path, problem, filesystem.size(path)))
 
 
 def _check_snapshots(filesystem: FileSystem, plan: MetadataRepair) -> None:
@@ -135,7 +148,9 @@ def _read_spans(filesystem: FileSystem, segments: MetadataSegments) -> Iterator[
                     yield _Span(base, one.position, one.end, one.base_offset, one.next_offset, batch=batch)
 
 
-def _follow_log(plan: MetadataRepair, segments: MetadataSegments, spans: Iterator[_Span]) -> _Span | None:
+def _follow_log(
+    plan: MetadataRepair, segments: MetadataSegments, spans: Iterator[_Span], *, is_end_known: bool
+) -> _Span | None:
     """Advance `plan.end_offset` while the offsets are consecutive. Returns the first span that cannot be kept."""
     plan.end_offset = plan.snapshot_offset
     invalid: list[_Span] = []
@@ -143,15 +158,22 @@ def _follow_log(plan: MetadataRepair, segments: MetadataSegments, spans: Iterato
         if span.problem is not None:
             invalid.append(span)
         elif span.follows(plan):
-            for one in invalid:
-                reason = f"{one.problem} (offset {one.base_offset}); no metadata is lost"
-                plan.edits.append(Edit(segments.path(one.segment_offset), one.position, one.end, b"", reason))
-            invalid.clear()
+            _plan_removal(plan, segments, invalid)
             plan.end_offset = max(plan.end_offset, span.next_offset)
         else:
             plan.known_end_offset = max(plan.known_end_offset, span.next_offset)
             return invalid[0] if invalid else span
+    if is_end_known and max(plan.known_end_offset, plan.end_offset) <= plan.snapshot_offset:
+        _plan_removal(plan, segments, invalid)
     return invalid[0] if invalid else None
+
+
+def _plan_removal(plan: MetadataRepair, segments: MetadataSegments, invalid: list[_Span]) -> None:
+    """Move spans that hold no needed record into the plan."""
+    for one in invalid:
+        reason = f"{one.problem} (offset {one.base_offset}); no metadata is lost"
+        plan.edits.append(Edit(segments.path(one.segment_offset), one.position, one.end, b"", reason))
+    invalid.clear()
 
 
 def _plan_cut(filesystem: FileSystem, plan: MetadataRepair, segments: MetadataSegments, span: _Span) -> None:
