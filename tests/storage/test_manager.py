@@ -543,7 +543,7 @@ def test_read_gives_the_appended_bytes(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) -> None:
-    """A new topic's first records are flushed before the metadata is: then they bring it to disk themselves."""
+    """A new log's first flush starts only after that of the metadata."""
     files, offload = MemoryFileSystem(ManualClock(START_WALL_MS)), ManualOffload()
     manager = start_manager(Path("/data"), fsync=True, filesystem=files, offload=offload)
     metadata = manager.loader.open_metadata_log(manager.directories[0], LogConfig(), 0)
@@ -554,9 +554,8 @@ def test_records_are_durable_together_with_the_record_of_their_topic(seed: int) 
     ticket = manager.begin_append(TP, make_batch(), leader_epoch=0)
     offload.run_loop()
 
-    (flush, done), _ = offload.work  # the metadata has no names to bring along, and is begun with all such files
-    flush()
-    done(None)
+    assert len(offload.work) == 1 and metadata.flushing is not None
+    offload.run_all()
 
     assert ticket.is_durable
     left = files.cut_power(Random(seed))
