@@ -7,17 +7,33 @@ from tests.simulation.loop import MINUTE
 from tests.simulation.scripted import simulated
 
 
-@simulated()
-async def test_a_dead_letter_is_not_repeated_while_its_flush_waits(world, client):
+async def acquire_a_record(world, client):
     (partition,) = (await client.create("t", 1, {})).partitions
-    await client.create("dlq.t", 1, {"errors.deadletterqueue.group.enable": "true"})
     configs = [{"name": "errors.deadletterqueue.topic.name", "value": "dlq.t"}]
     resource = {"resource_type": GROUP_RESOURCE, "resource_name": "g", "configs": configs}
     await client.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])
     (worker,) = ShareGroup(world, "g", "t", 1).members
     await worker.step()
     await client.check_writes([partition])
-    offsets = (await worker.retry(worker.acquire, [partition], 1))[partition]
+    return worker, partition, (await worker.retry(worker.acquire, [partition], 1))[partition]
+
+
+@simulated({"errors.deadletterqueue.auto.create.topics.enable": "true"})
+async def test_no_dead_letter_is_written_after_its_share_partition_has_closed(world, client):
+    worker, partition, offsets = await acquire_a_record(world, client)
+    world.machine.disk.sync_fails = lambda path: "__cluster_metadata" in path and world.threads.sleep(5)
+    await worker.acknowledge(partition, offsets, [REJECT])
+    await asyncio.sleep(1)  # the dead letter topic is being created
+    await client.delete(partition.topic)
+    await asyncio.sleep(MINUTE)
+    world.machine.disk.sync_fails = None
+    assert world.machine.process.server.broker.partition("dlq.t", 0).offsets().log_end_offset == 0
+
+
+@simulated()
+async def test_a_dead_letter_is_not_repeated_while_its_flush_waits(world, client):
+    await client.create("dlq.t", 1, {"errors.deadletterqueue.group.enable": "true"})
+    worker, partition, offsets = await acquire_a_record(world, client)
     letters = world.machine.process.server.broker.partition("dlq.t", 0)
 
     def run_out_of_descriptors_after_the_append():

@@ -24,7 +24,7 @@ from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
 from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
-from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, OffsetOutOfRange
+from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
 from ottla.health import Problem
 from ottla.model import IsolationLevel
 from ottla.records.builder import BatchBuilder
@@ -101,6 +101,8 @@ class DeadLetters:
         return builder.count
 
     def _produce(self, target: Partition, batch: bytes) -> Steps[None]:
+        if not self._calls.is_wanted():  # nobody would archive the records, so their letters would be written again
+            raise NotLeaderOrFollower
         if target.lease is None:  # a single broker loses no reply, so a timeout would only repeat a slow append
             current = self._broker.partition(*target.topic_partition)  # the topic may have been deleted meanwhile
             yield from wait_for(self._broker.append(current, memoryview(bytearray(batch))))
