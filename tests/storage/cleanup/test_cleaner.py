@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import random
 import shutil
@@ -619,3 +620,21 @@ def test_retention_gets_its_turn_on_a_log_that_keeps_the_cleaner_busy():
         log.append(bytes(500), key=b"%d" % key, timestamp_ms=log.clock.wall_ms())
         log.advance(10)
     assert log.logs.offsets(TP).log_start_offset > 0
+
+
+def test_compaction_needs_free_space_for_a_few_segments_only(monkeypatch):
+    rate = {"log.cleaner.io.max.bytes.per.second": "2000"}
+    log = SimulatedPartition(cleanup_policy=COMPACT, internal_segment_bytes=1100, properties=rate)
+    for key in [*range(8), *[8] * 8]:
+        log.append(bytes(1000), key=b"%d" % key)
+    capacity_bytes = log.manager.size_bytes(TP) + 3500
+
+    def free_bytes():
+        return capacity_bytes - sum(map(len, log.files(".log", ".log.deleted", ".log.cleaned", ".log.swap").values()))
+
+    monkeypatch.setattr(type(log.disk), "volume_bytes", lambda *_: (capacity_bytes, free_bytes()))
+    log.faults.error = errno.ENOSPC
+    log.faults.fails = lambda call, _: call == "append" and free_bytes() < 1100
+    for _ in range(300):
+        log.advance(1)
+    assert (list(log.read_committed()), log.problems()) == ([*range(8), 14, 15], set())

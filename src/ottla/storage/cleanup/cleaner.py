@@ -253,7 +253,7 @@ class Cleaner:
 
     def _on_swapped(self, current: _Pass, group: CleanedGroup, completion: SwapCompletion) -> None:
         current.group = None
-        self._deletions.add(completion.deleted, current.log.config.file_delete_delay_ms)
+        self._deletions.add(completion.deleted, self._delete_delay_ms(current.log))
         group.segment.file.release()
         if self._is_deleted(current):
             self._end(current, None)
@@ -261,6 +261,13 @@ class Cleaner:
         group.segment.set_suffix()
         group.segment.unload_indexes()
         self._on_work_done(current, None)
+
+    def _delete_delay_ms(self, log: PartitionLog) -> int:
+        """Keep replaced segments only if the next ones still fit: a pass that fills the disk would start over."""
+        config = log.config
+        group_bytes = min(config.internal_segment_bytes or config.segment_bytes, log.size_bytes)
+        _, free_bytes = self._context.filesystem.volume_bytes(log.directory)
+        return 0 if 0 <= free_bytes < 2 * group_bytes else config.file_delete_delay_ms
 
     # ---- completion
 
