@@ -638,3 +638,15 @@ def test_compaction_needs_free_space_for_a_few_segments_only(monkeypatch):
     for _ in range(300):
         log.advance(1)
     assert (list(log.read_committed()), log.problems()) == ([*range(8), 14, 15], set())
+
+
+def test_a_step_that_outlives_its_topic_leaves_no_output_in_the_recreated_one():
+    log = SimulatedPartition(cleanup_policy=COMPACT)
+    log.append(b"old", key=b"k")
+    log.manager.log(TP).roll()
+    log.advance(0)
+    log.manager.run_maintenance()
+    log.manager.delete(TP)
+    log.manager.create(TP, TOPIC_ID, LogConfig())
+    log.append(b"new", key=b"k")
+    assert (log.read_committed(), log.files(".cleaned")) == ({0: b"new"}, {})

@@ -282,7 +282,8 @@ class Cleaner:
             return
         if error is not None and not self._is_deleted(current):
             self._mark_uncleanable(current.partition, error)
-        self._delete_leftovers(log)
+        # Steps write by path, so the last one may have reached a recreated topic.
+        self._delete_leftovers(self._logs.find_opened(current.partition) or log)
 
     def _delete_leftovers(self, log: PartitionLog) -> None:
         """Delete the output of an aborted pass. No other pass may run meanwhile, as it would use the same names."""
