@@ -21,6 +21,7 @@ BROKER = {
     "log.retention.check.interval.ms": (7_000, 30_000),
     "log.flush.offset.checkpoint.interval.ms": (5_000,),
     "log.segment.delete.delay.ms": (0, 5_000),
+    "log.cleaner.dedupe.buffer.size": (100, 200),  # a few keys
     "log.index.interval.bytes": (1, 200),
     "metadata.log.segment.ms": (5_000, HOUR * 1000),
     "metadata.max.retention.ms": (5_000, HOUR * 1000),
