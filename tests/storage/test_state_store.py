@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard, StateRecord, StateStore
-from ottla.errors import KafkaStorageError
+from ottla.errors import CorruptMessage, KafkaStorageError
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.state_store import LOAD_BYTES, LocalStateStore
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from tests.storage.harness import TOPIC_ID, start_manager
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import TOPIC_ID, TP, start_manager
 from tests.support.batches import writable_batch
 
 SHARD = Shard("__consumer_offsets", 3)
@@ -213,3 +215,24 @@ def test_a_disk_that_gives_an_error_is_told_with_the_place(tmp_path: Path) -> No
 
     with pytest.raises(KafkaStorageError, match=f"{segment.file.path}, byte 0: .*Is a directory"):
         list(LocalStateStore(logs, ManualClock(START_WALL_MS)).load(SHARD))
+
+
+@pytest.mark.parametrize("loaded_batches", [1, 4])
+def test_a_load_that_compaction_overtakes_fails_instead_of_skipping_keys(loaded_batches):
+    log = SimulatedPartition(cleanup_policy=("compact",), min_cleanable_dirty_ratio=0.01, internal_segment_bytes=400)
+    store, shard = LocalStateStore(log.manager, log.clock), Shard(*TP)
+    keys = [b"k%d" % number for number in range(8)]
+    for key in keys:
+        if key == b"k4":
+            log.advance(31)  # leaves small segments, which the next pass merges
+        for _ in range(5):
+            log.append(b"v", key=key)
+    loading = store.load(shard)
+    assert len(list(islice(loading, loaded_batches))) == loaded_batches
+    log.advance(31)
+
+    with pytest.raises(KafkaStorageError, match="compacted while it was being read") as raised:
+        list(loading)
+
+    assert not isinstance(raised.value.__cause__, CorruptMessage), "a corrupt shard is not loaded again"
+    assert {batch.records[0].key for batch in store.load(shard)} == set(keys)

@@ -54,7 +54,8 @@ class LocalStateStore:
     def load(self, shard: Shard) -> Iterator[StateBatch]:
         """Yield a shard's batches in offset order. A missing log is empty.
 
-        Raises `KafkaStorageError`, with file and position for a corrupt batch.
+        Raises `KafkaStorageError`, with file and position for a corrupt batch. A load that is suspended also fails if
+        compaction replaces a segment that it still needs, and must then be repeated.
         """
         partition = TopicPartition(shard.topic, shard.partition)
         if not self._logs.contains(partition):
@@ -62,11 +63,13 @@ class LocalStateStore:
         reader = _SegmentReader()
         try:
             log = self._logs.log(partition)
-            for segment in log.segments:
-                for batch in reader.batches(segment):
+            for segment in list(log.segments):
+                for batch in reader.batches(log, segment):
                     loaded = _state_batch(batch, log.log_start_offset)
                     if loaded is not None:
                         yield loaded
+        except _SegmentReplaced as error:
+            raise KafkaStorageError(f"{partition} was compacted while it was being read") from error
         except (KafkaError, OSError) as error:
             raise KafkaStorageError(
                 f"{partition} cannot be loaded: {reader.location}{error} (after a shutdown, `ottla storage verify` "
@@ -134,6 +137,10 @@ class ReadOnlyStateStore:
         """There is nothing to store."""
 
 
+class _SegmentReplaced(Exception):
+    """The segment has left its log, so its path names another file or none."""
+
+
 class _SegmentReader:
     """Reads segments and tracks the position for error messages."""
 
@@ -148,11 +155,13 @@ class _SegmentReader:
         """The current file and position, as a message prefix."""
         return f"{self._path}, byte {self._position}: " if self._path else ""
 
-    def batches(self, segment: Segment) -> Iterator[RecordBatch | LegacyBatch]:
-        """Yield a segment's batches. Raises `CorruptMessage` for an incomplete one, `OSError`."""
+    def batches(self, log: PartitionLog, segment: Segment) -> Iterator[RecordBatch | LegacyBatch]:
+        """Yield a segment's batches. Raises `CorruptMessage` for an incomplete one, `_SegmentReplaced`, `OSError`."""
         self._path, self._position = segment.file.path, 0
         chunk_bytes = LOAD_BYTES
         while self._position < segment.size_bytes:
+            if segment not in log.segments:
+                raise _SegmentReplaced
             data = segment.file.get().pread(min(chunk_bytes, segment.size_bytes - self._position), self._position)
             begin = self._position
             for batch in split_any(data):
