@@ -10,6 +10,7 @@ import pytest
 
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import AppendOrigin
+from ottla.records.control import ControlType, EndTransactionMarker
 from ottla.records.validation import ProduceRules, validate_produced
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
@@ -178,3 +179,20 @@ def test_producers_expire_on_time_after_a_scan_a_load_and_an_older_batch():
         assert [left_at(producers, now_ms) for now_ms in (109, 110, 120)] == [[1, 2, 3, 4], [2, 3, 4], [3, 4]]
         producers.update(BatchMetadata(4, 0, 1, 5, 5, 0, False))
         assert left_at(producers, 120) == [3]
+
+
+def test_replayed_transactions_leave_no_table_behind():
+    """Every fetch would scan its empty slots for the last stable offset."""
+    producers, marker = ProducerStates(A_DAY_MS), EndTransactionMarker(ControlType.COMMIT, 0)
+    tracemalloc.start()
+    try:
+        for offset in range(0, 4000, 2):
+            producers.update(BatchMetadata(1, 0, offset // 2, offset, offset, NOW_MS, True))
+            producers.complete(producers.end_txn(BatchMetadata(1, 0, -1, offset + 1, offset + 1, NOW_MS, True), marker))
+        replayed_bytes, _ = tracemalloc.get_traced_memory()
+        producers.note_high_watermark(3999)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert producers.first_unstable_offset == 3998
+    assert kept_bytes < replayed_bytes / 5

@@ -357,8 +357,8 @@ class ProducerStates:
 
     def note_high_watermark(self, high_watermark: int) -> None:
         """Mark transactions as stable once their markers are below the high watermark."""
-        for first_offset in [first for first, last in self._unstable_txns.items() if last < high_watermark]:
-            del self._unstable_txns[first_offset]
+        if self._unstable_txns:  # deleting would keep the slots of all replayed transactions, for each fetch to scan
+            self._unstable_txns = {first: last for first, last in self._unstable_txns.items() if last >= high_watermark}
 
     def expire(self, now_ms: int) -> None:
         """Expire inactive producers that have no open transaction."""
