@@ -269,3 +269,15 @@ def read_all(log: JafkaLog) -> bytes:
     while len(found) < log.readable_end:
         found += log.read(len(found), 1 << 20)
     return found
+
+
+def test_a_mirror_that_is_appended_to_during_a_roll_keeps_its_index_without_syncs(tmp_path):
+    host, offload = make_host()
+    log = open_copy(tmp_path, JafkaLogSettings(file_size_bytes=300), host=host)
+    append(log, 5)  # the last is not readable when the roll's flush begins
+    offload.run_all()
+    append(log, 2)
+    log.flush()
+    log.close()
+    again = open_copy(tmp_path)
+    assert (again.readable_end, again.next_kafka_offset) == (700, 7)

@@ -68,14 +68,14 @@ class JafkaMirror(JafkaLog):
         return sorted({*(entry for entry in reached if entry is not None), self._positions.last})
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
-        """Sync the messages, then append and sync their index entry."""
+        """Sync the messages, then append and sync their index entry. Under the `os` policy, `_publish` appends it."""
         if self._has_old_entries:
             self._is_directory_dirty = True
             with suppress(OSError):  # the next flush retries
                 self._positions.keep(self._needed_entries())
                 self._has_old_entries = False
         work = super()._new_work(files)
-        if self._flushing.position != self._positions.last.position:
+        if self._context.syncs_appends and self._flushing.position != self._positions.last.position:
             index_file = self._positions.file
             try:
                 work.add_last(partial(self._append_entry, index_file.lease(), self._flushing), index_file)
