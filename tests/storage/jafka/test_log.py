@@ -281,3 +281,16 @@ def test_a_mirror_that_is_appended_to_during_a_roll_keeps_its_index_without_sync
     log.close()
     again = open_copy(tmp_path)
     assert (again.readable_end, again.next_kafka_offset) == (700, 7)
+
+
+def test_the_index_of_a_mirror_does_not_grow_with_its_flushes():
+    files = MemoryFileSystem(ManualClock(START_WALL_MS))
+    files.make_directory("/data")
+    host, offload = make_host(fsync=True, filesystem=files)
+    log = open_copy(Path("/data"), host=host)
+    for number in range(4200):
+        log.append(b"#", 1, number + 1)
+        offload.run_all()
+    assert files.size("/data/jafka.positions") < 200 * ENTRY_BYTES
+    again = open_copy(Path("/data"), host=make_host(fsync=True, filesystem=files.cut_power(Random(0)))[0])
+    assert (again.start, again.readable_end, again.next_kafka_offset) == (0, 4200, 4200)

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
@@ -24,6 +25,9 @@ from ottla.storage.jafka.segment import JafkaSegment
 from ottla.storage.log.context import LogContext
 
 _log = logging.getLogger(__name__)
+
+_MAX_APPENDED_ENTRIES: Final = 4096
+"""After this many flushes the index is rewritten without their entries, all of which opening it would read."""
 
 
 class JafkaMirror(JafkaLog):
@@ -44,6 +48,7 @@ class JafkaMirror(JafkaLog):
         self._index_error: OSError | None = None
         """Why the last flush could not append its index entry."""
         self._has_old_entries = False
+        self._appended_entries = 0
         super().__init__(context, partition, directory, config, settings)
 
     def _find_end(self) -> Flushed:
@@ -69,11 +74,11 @@ class JafkaMirror(JafkaLog):
 
     def _new_work(self, files: Sequence[SegmentFile]) -> FlushWork:
         """Sync the messages, then append and sync their index entry. Under the `os` policy, `_publish` appends it."""
-        if self._has_old_entries:
+        if self._has_old_entries or self._appended_entries >= _MAX_APPENDED_ENTRIES:
             self._is_directory_dirty = True
             with suppress(OSError):  # the next flush retries
                 self._positions.keep(self._needed_entries())
-                self._has_old_entries = False
+                self._has_old_entries, self._appended_entries = False, 0
         work = super()._new_work(files)
         if self._context.syncs_appends and self._flushing.position != self._positions.last.position:
             index_file = self._positions.file
@@ -82,6 +87,7 @@ class JafkaMirror(JafkaLog):
             except OSError:
                 work.release()
                 raise
+            self._appended_entries += 1
         return work
 
     def _append_entry(self, file: File, entry: Flushed) -> None:
