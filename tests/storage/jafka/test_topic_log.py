@@ -20,6 +20,8 @@ from ottla.storage.fs.files import LocalFile, LocalFileSystem
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog
 from ottla.testing.clock import ManualClock
+from ottla.testing.faults import Faults, FaultyFileSystem
+from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import FailingFileSystem, make_host, take_bytes
 from tests.storage.jafka.harness import EVERY_MESSAGE, KEPT_A_SECOND, SMALL, message, open_topic_log, packed, segments
 from tests.support.batches import writable_batch
@@ -230,6 +232,39 @@ def test_a_segment_whose_end_could_not_be_noted_goes_all_the_same(tmp_path: Path
     log.apply_retention()
     assert segments(tmp_path) == {900: 0}
     assert log.offsets() == LogOffsets(9, 9, 9, 9)
+
+
+def host_on_a_full_disk(clock):
+    """New files get no block, but the last block of an existing one has room."""
+    faults = Faults(Random(0))
+    faults.error = errno.ENOSPC
+    faults.fails = lambda call, _: call in ("write", "replace")
+    return make_host(clock=clock, filesystem=FaultyFileSystem(LocalFileSystem(), faults))[0]
+
+
+def test_a_full_disk_does_not_keep_an_expired_active_segment(tmp_path):
+    clock = ManualClock(wall_ms=1 << 41)
+    open_topic_log(tmp_path).close()
+    log = open_topic_log(tmp_path, host=host_on_a_full_disk(clock))
+    fill(log, 3)
+    clock.advance(2)
+    log.apply_retention()
+    assert (segments(tmp_path), log.offsets()) == ({300: 0}, LogOffsets(3, 3, 3, 3))
+    assert open_topic_log(tmp_path, is_clean=False).offsets() == LogOffsets(3, 3, 3, 3)
+
+
+def test_a_log_that_retention_trimmed_on_a_full_disk_opens_on_one(tmp_path):
+    host = host_on_a_full_disk(ManualClock(wall_ms=1 << 41))
+    config = LogConfig(retention_bytes=600, ottla_format="jafka")
+    open_topic_log(tmp_path).close()
+    log = open_topic_log(tmp_path, SMALL, host=host, config=config)
+    fill(log, 14)
+    log.apply_retention()
+    log.close()
+    (tmp_path / f"{1200:020d}.jafka").write_bytes(b"")  # a power cut, after which the last entry must be removed
+    for _ in range(2):
+        assert numbers(open_topic_log(tmp_path, SMALL, host=host, is_clean=False)) == list(range(8, 12))
+    assert (tmp_path / "jafka.positions").stat().st_size == 4 * 28
 
 
 def test_segments_that_somebody_else_removed_leave_the_numbers_of_the_others_alone(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ class Flushed(NamedTuple):
 class Positions:
     """The entries of one log. Raises `OSError`."""
 
-    __slots__ = ("_file", "_filesystem", "_offsets", "_open_files", "_path", "_positions", "_times")
+    __slots__ = ("_file", "_filesystem", "_forgotten", "_offsets", "_open_files", "_path", "_positions", "_times")
 
     def __init__(self, filesystem: FileSystem, open_files: OpenFiles, directory: str) -> None:
         """Load the file, truncating it at the first corrupt or out-of-order entry."""
@@ -43,6 +43,8 @@ class Positions:
         self._positions = array("Q")
         self._offsets = array("Q")
         self._times = array("Q")
+        self._forgotten = 0
+        """How many entries the file has before those in memory."""
         if filesystem.exists(self._path):
             try:
                 self._read()
@@ -116,7 +118,7 @@ class Positions:
 
     def _truncate(self) -> None:
         """Truncate the file to the entries in memory and sync it, so that later writes cannot tear them."""
-        self._file.get().truncate(len(self) * ENTRY_BYTES)
+        self._file.get().truncate((self._forgotten + len(self)) * ENTRY_BYTES)
         self._file.get().sync()
 
     def begin_at(self, first: Flushed) -> None:
@@ -127,6 +129,7 @@ class Positions:
         """Drop the entries before a position from memory, not from the file."""
         count = bisect_left(self._positions, position)
         del self._positions[:count], self._offsets[:count], self._times[:count]
+        self._forgotten += count
 
     def after(self, position: int) -> Iterator[Flushed]:
         """Iterate over the entries after a position."""
@@ -137,6 +140,7 @@ class Positions:
         self._file.retire()
         self._file = SegmentFile(self._open_files, self._path)
         self._filesystem.replace(self._path, b"".join(encode_entry(entry) for entry in entries))
+        self._forgotten = 0
         for column in (self._positions, self._offsets, self._times):
             del column[:]
         for entry in entries:

@@ -109,7 +109,7 @@ class JafkaTopicLog(JafkaLog):
         if self._positions[0].position > last.end:
             raise KafkaStorageError(f"{last.path} ends at {last.end}, before the log start position")
         if self._positions[0].position < first.start:
-            self._positions.begin_at(self._find_start(first))
+            self._begin_at_segment(self._find_start(first))
         if last.end < self._positions.last.position and (self._context.syncs_appends or not self._may_have_holes):
             problem = f"{last.path} ends at position {last.end} (expected at least {self._positions.last.position})"
             raise mark_corrupt(self._context.filesystem, self._directory, problem)
@@ -377,17 +377,25 @@ class JafkaTopicLog(JafkaLog):
     def _drop_index_before(self, position: int) -> None:
         """Advance the log start to the end of the segment being deleted."""
         found = self._positions.at_position(position)
-        if found.position < position:  # its index entry could not be written
+        if found.position < position:  # it was the active segment, or its index entry could not be written
             count = sum(walked.records for walked in self._count(self._segments[0], found.position, position))
             found = Flushed(position, found.kafka_offset + count, found.time_ms)
+        self._begin_at_segment(found)
+        self._context.notify_soon(self.partition)
+
+    def _begin_at_segment(self, start: Flushed) -> None:
+        """Make a segment's start the log start. On a full disk, the index file keeps its earlier entries."""
         try:
-            self._positions.begin_at(found)
+            self._positions.begin_at(start)
         except OSError as error:
-            if not is_out_of_space(error) or found != self._positions.at_position(position):
+            if not is_out_of_space(error):
+                raise
+            if start.position > self._positions.last.position:  # it usually fits into the file's last block
+                self._positions.append(start)
+            if start != self._positions.at_position(start.position):
                 raise
             self._positions.file.get().sync()  # startup finds the new start from this entry
-            self._positions.forget_before(position)
-        self._context.notify_soon(self.partition)
+            self._positions.forget_before(start.position)
 
     def close(self) -> None:
         if self.failure is None:
