@@ -353,6 +353,20 @@ def test_a_compressed_set_is_deleted_whole(tmp_path: Path) -> None:
 # ---- crashes and damage
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_power_cut_may_take_unsynced_records_below_the_log_start(seed):
+    files = MemoryFileSystem(ManualClock(wall_ms=0))
+    files.make_directory("/data")
+    log = open_topic_log(Path("/data"), host=make_host(filesystem=files)[0])
+    fill(log, 10)
+    log.delete_records(10)
+    host, _ = make_host(filesystem=files.cut_power(Random(seed)))
+    for expected in ([10], [10, 11]):
+        again = open_topic_log(Path("/data"), host=host, is_clean=False)
+        fill(again, 1)
+        assert numbers(again) == expected
+
+
 def test_what_a_crash_tore_is_cut_and_whole_messages_stay(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL)
     fill(log, 6)

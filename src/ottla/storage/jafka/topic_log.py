@@ -102,8 +102,10 @@ class JafkaTopicLog(JafkaLog):
         return LogOffsets(self.log_start_offset, high_watermark, high_watermark, self.next_kafka_offset)
 
     def _find_end(self) -> Flushed:
-        first, last = self._segments[0], self._segments[-1]
         self._is_foreign = not self._positions
+        if not self._is_foreign and self._may_have_holes and not self._context.syncs_appends:
+            self._skip_to_start()
+        first, last = self._segments[0], self._segments[-1]
         if self._is_foreign:
             self._positions.begin_at(Flushed(first.start, 0, self._context.filesystem.modified_ms(first.path)))
         if self._positions[0].position > last.end:
@@ -121,6 +123,14 @@ class JafkaTopicLog(JafkaLog):
             if segment.end > known.position and segment.start <= self.end:
                 known = self._count_from(known, segment)
         return known
+
+    def _skip_to_start(self) -> None:
+        """Begin an empty segment at the log start if a power cut took unsynced records below it."""
+        start = self._positions[0].position
+        if self.end < start:
+            for segment in self._segments:
+                self._remove(segment)
+            self._segments = [self._make_segment(start)]
 
     def _check_indexed(self, last: JafkaSegment) -> int:
         """Validate the indexed part of the last segment and return where it ends. A repair needs the index intact."""
