@@ -15,7 +15,7 @@ from ottla.model import (
     TopicPartition,
 )
 from ottla.storage.flush.flusher import Flushable
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import POSITIONS_NAME, file_offsets
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.segment import LOG_SUFFIX
@@ -56,7 +56,7 @@ class LogFormat(RecordLog, Protocol):
 class LogFormats:
     """Loads each format on first use, since most brokers need none."""
 
-    __slots__ = ("_config", "_context", "_jafka", "_loader", "_manager", "_moves")
+    __slots__ = ("_config", "_context", "_is_searched", "_jafka", "_loader", "_manager", "_moves")
 
     def __init__(
         self, manager: RecordLog, loader: LogLoader, moves: LogMoves, context: LogContext, config: BrokerConfig
@@ -67,6 +67,7 @@ class LogFormats:
         self._context = context
         self._config = config
         self._jafka: JafkaLogs | None = None
+        self._is_searched = False
 
     @property
     def jafka(self) -> JafkaLogs:
@@ -87,9 +88,18 @@ class LogFormats:
         return () if self._jafka is None else (self._jafka,)
 
     def in_use(self) -> Sequence[LogFormat]:
-        """Return the formats that are loaded or that a partition uses."""
+        """Return the formats that are loaded or that a partition uses. The first call looks for their files."""
         locations = self._loader.registry.by_partition.values()
-        return (self.jafka,) if any(location.config.is_jafka for location in locations) else self.loaded()
+        is_used = any(one.config.is_jafka for one in locations) or (not self._is_searched and self._has_jafka_files())
+        formats = (self.jafka,) if is_used else self.loaded()
+        self._is_searched = True
+        return formats
+
+    def _has_jafka_files(self) -> bool:
+        return any(
+            self._context.filesystem.exists(f"{location.directory.partition_path(partition)}/{POSITIONS_NAME}")
+            for partition, location in self._loader.registry.by_partition.items()
+        )
 
 
 def segment_suffix(config: LogConfig) -> str:

@@ -135,6 +135,25 @@ def test_old_files_go_in_the_background_also_of_logs_that_nobody_asked_for(tmp_p
     again.manager.close()
 
 
+def test_a_mirror_expires_although_no_jafka_client_returns_after_a_restart(tmp_path):
+    stray = TopicPartition("stray", 0)
+    before = LogHarness(tmp_path)
+    before.manager.create(TP, TOPIC_ID, LogConfig())
+    before.manager.begin_append(TP, make_batch(), leader_epoch=0)
+    before.manager.formats.jafka.mirror_of(TP, 0).append(message(b"old"), 1, 1)
+    before.manager.create(stray, TOPIC_ID, JAFKA)
+    before.manager.formats.jafka.of_topic(stray).append(message(b"old"), 1, 1)
+    for log in before.manager.formats.jafka.opened():
+        log.flush()
+    before.manager.close()
+    again = LogHarness(tmp_path)
+    again.manager.create(TP, TOPIC_ID, LogConfig())
+    again.advance(8 * 24 * 3600)
+    assert segments(tmp_path / "t-0") == {13: 0}
+    assert segments(tmp_path / "stray-0") == {0: 13}, "a log without a topic is no mirror"
+    again.manager.close()
+
+
 def test_many_logs_are_swept_a_few_at_a_time_and_none_once_the_broker_stops(tmp_path: Path) -> None:
     offload = ManualOffload()
     manager = start_manager(tmp_path, offload=offload)

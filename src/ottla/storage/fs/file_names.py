@@ -8,6 +8,7 @@ from typing import Final
 
 OFFSET_DIGITS: Final = 20
 """Digits of an offset in a file name."""
+POSITIONS_NAME: Final = "jafka.positions"
 
 _MAX_OFFSET: Final = 2**63 - 1
 _LOG_FILE: Final = (

@@ -14,9 +14,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.file_names import POSITIONS_NAME
 from ottla.storage.fs.files import File, FileSystem
 
-POSITIONS_NAME: Final = "jafka.positions"
 _FIELDS: Final = struct.Struct(">QQQ")
 ENTRY_BYTES: Final = 28
 

@@ -1,6 +1,7 @@
 """All logs in Jafka's format: the `LogFormat` and `engine.RecordLog` of topics with `ottla.format=jafka`.
 
-A topic's log is opened on first use. A mirror of a Kafka-format log is opened when a Jafka client needs it.
+A topic's log is opened on first use. A mirror of a Kafka-format log is opened when a Jafka client or
+retention needs it.
 """
 
 from __future__ import annotations
@@ -39,11 +40,13 @@ from ottla.model import (
     TxnMarker,
 )
 from ottla.records.validation import ValidatedBatch
+from ottla.storage.fs.file_names import POSITIONS_NAME, file_offsets
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.mirror import JafkaMirror
 from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.segment import LOG_SUFFIX
 from ottla.storage.partitions.location import PartitionLocation
 from ottla.storage.partitions.moves import LogMoves
 
@@ -157,19 +160,17 @@ class JafkaLogs:
                     self.of_topic(partition)
 
     def apply_retention(self) -> None:
-        """Apply retention to all topic logs and open mirrors, a few per event-loop iteration."""
+        """Apply retention to all topic logs and mirrors, a few partitions per event-loop iteration."""
         if not self._retention_queue:
-            self._retention_queue.extend(dict.fromkeys([*self._topic_partitions(), *self._mirrors]))
+            self._retention_queue.extend(self._registry.by_partition)
             self._continue_retention()
 
     def _continue_retention(self) -> None:
         for _ in range(min(RETENTION_BATCH_SIZE, len(self._retention_queue))):
             partition = self._retention_queue.popleft()
             try:
-                if partition in self._mirrors:
-                    self._mirrors[partition].apply_retention()
-                elif self._manager.contains(partition) and self._registry.location(partition).config.is_jafka:
-                    self.of_topic(partition).apply_retention()
+                if (log := self._find(partition)) is not None:
+                    log.apply_retention()
             except (OSError, KafkaError) as error:
                 message = f"retention cannot be applied to {partition}: {error}"
                 self._context.health.report(Problem("jafka-retention", partition, message), _log)
@@ -177,6 +178,20 @@ class JafkaLogs:
                 self._context.health.resolve("jafka-retention", partition)
         if self._retention_queue:
             self._context.offload.call_soon(self._continue_retention)
+
+    def _find(self, partition: TopicPartition) -> JafkaLog | None:
+        """Open a partition's log or its existing mirror, if it has either. Raises `OSError`, `KafkaError`."""
+        location, filesystem = self._registry.by_partition.get(partition), self._context.filesystem
+        if location is None or partition in self._mirrors:
+            return self._mirrors.get(partition)
+        if location.config.is_jafka:
+            return self.of_topic(partition)
+        path = location.directory.partition_path(partition)
+        if location.is_obsolete or not filesystem.exists(f"{path}/{POSITIONS_NAME}"):
+            return None
+        if not file_offsets(filesystem.list(path), LOG_SUFFIX):
+            return None  # a Jafka log without a topic, whose settings are the broker's defaults
+        return self.mirror_of(partition, self._manager.offsets(partition).log_start_offset)
 
     def note_config(self, partition: TopicPartition, config: LogConfig) -> None:
         for log in (self._topic_logs.get(partition), self._mirrors.get(partition)):
