@@ -17,6 +17,7 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.reading import decode
 from ottla.storage.fs.files import LocalFile, LocalFileSystem
+from ottla.storage.jafka import index
 from ottla.storage.jafka.log import JafkaLogSettings
 from ottla.storage.jafka.topic_log import ENTRY_EVERY_BYTES, READ_BYTES, JafkaTopicLog
 from ottla.testing.clock import ManualClock
@@ -214,6 +215,17 @@ def test_spare_segments_go_by_size(tmp_path: Path) -> None:
     assert numbers(log) == list(range(4, 12))
 
 
+def test_retention_does_not_encode_the_index_entries_that_it_keeps(tmp_path, monkeypatch):
+    log = open_topic_log(tmp_path, SMALL, config=LogConfig(retention_bytes=7600, ottla_format="jafka"))
+    fill(log, 80)
+    encoded, encode = [], index.encode_entry
+    monkeypatch.setattr(index, "encode_entry", lambda entry: encoded.append(entry) or encode(entry))
+    log.apply_retention()
+    assert [entry.position for entry in encoded] == [400]
+    assert (tmp_path / "jafka.positions").stat().st_size == 20 * index.ENTRY_BYTES
+    assert numbers(open_topic_log(tmp_path, SMALL)) == list(range(4, 80))
+
+
 def test_nothing_goes_where_the_topic_says_so(tmp_path: Path) -> None:
     config = LogConfig(retention_bytes=0, cleanup_policy=frozenset(), ottla_format="jafka")
     log = open_topic_log(tmp_path, SMALL, config=config)
@@ -264,7 +276,7 @@ def test_a_log_that_retention_trimmed_on_a_full_disk_opens_on_one(tmp_path):
     (tmp_path / f"{1200:020d}.jafka").write_bytes(b"")  # a power cut, after which the last entry must be removed
     for _ in range(2):
         assert numbers(open_topic_log(tmp_path, SMALL, host=host, is_clean=False)) == list(range(8, 12))
-    assert (tmp_path / "jafka.positions").stat().st_size == 4 * 28
+    assert (tmp_path / "jafka.positions").stat().st_size == 4 * index.ENTRY_BYTES
 
 
 def test_segments_that_somebody_else_removed_leave_the_numbers_of_the_others_alone(tmp_path: Path) -> None:

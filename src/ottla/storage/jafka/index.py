@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -18,6 +17,8 @@ from ottla.storage.fs.file_names import POSITIONS_NAME
 from ottla.storage.fs.files import File, FileSystem
 
 _FIELDS: Final = struct.Struct(">QQQ")
+_ENTRY: Final = struct.Struct(">Q16xI")
+"""An entry's position and checksum."""
 ENTRY_BYTES: Final = 28
 
 
@@ -30,9 +31,9 @@ class Flushed(NamedTuple):
 
 
 class Positions:
-    """The entries of one log. Raises `OSError`."""
+    """The entries of one log. They stay encoded in memory, because retention rewrites millions. Raises `OSError`."""
 
-    __slots__ = ("_file", "_filesystem", "_forgotten", "_offsets", "_open_files", "_path", "_positions", "_times")
+    __slots__ = ("_entries", "_file", "_filesystem", "_forgotten", "_open_files", "_path")
 
     def __init__(self, filesystem: FileSystem, open_files: OpenFiles, directory: str) -> None:
         """Load the file, truncating it at the first corrupt or out-of-order entry."""
@@ -40,9 +41,7 @@ class Positions:
         self._open_files = open_files
         self._path = f"{directory}/{POSITIONS_NAME}"
         self._file = SegmentFile(open_files, self._path)
-        self._positions = array("Q")
-        self._offsets = array("Q")
-        self._times = array("Q")
+        self._entries = bytearray()
         self._forgotten = 0
         """How many entries the file has before those in memory."""
         if filesystem.exists(self._path):
@@ -54,9 +53,8 @@ class Positions:
 
     def _read(self) -> None:
         data = self._file.get().pread(self._file.get().size(), 0)
-        for found in _decode_entries(data):
-            self._remember(found)
-        if len(self) * ENTRY_BYTES < len(data):
+        self._entries += _valid_prefix(data)
+        if len(self._entries) < len(data):
             self._truncate()
 
     @property
@@ -65,10 +63,15 @@ class Positions:
         return self._file
 
     def __len__(self) -> int:
-        return len(self._positions)
+        return len(self._entries) // ENTRY_BYTES
 
     def __getitem__(self, index: int) -> Flushed:
-        return Flushed(self._positions[index], self._offsets[index], self._times[index])
+        return Flushed(*_FIELDS.unpack_from(self._entries, range(len(self))[index] * ENTRY_BYTES))
+
+    def _count_up_to(self, value: int, field: int = 0) -> int:
+        """Count the entries whose position, or another field, is at most `value`."""
+        starts = range(0, len(self._entries), ENTRY_BYTES)
+        return bisect_right(starts, value, key=lambda start: _FIELDS.unpack_from(self._entries, start)[field])
 
     @property
     def last(self) -> Flushed:
@@ -76,15 +79,15 @@ class Positions:
 
     def at_position(self, position: int) -> Flushed:
         """Return the last entry at or before a position, or else the first entry."""
-        return self[max(bisect_right(self._positions, position) - 1, 0)]
+        return self[max(self._count_up_to(position) - 1, 0)]
 
     def at_offset(self, kafka_offset: int) -> Flushed:
         """Return the last entry at or before a Kafka offset, or else the first entry."""
-        return self[max(bisect_right(self._offsets, kafka_offset) - 1, 0)]
+        return self[max(self._count_up_to(kafka_offset, field=1) - 1, 0)]
 
     def reaching(self, position: int) -> Flushed | None:
         """The first flush that reached a position."""
-        index = bisect_left(self._positions, position)
+        index = self._count_up_to(position - 1)
         return self[index] if index < len(self) else None
 
     def append(self, entry: Flushed) -> None:
@@ -100,20 +103,18 @@ class Positions:
             self._remember(entry)
 
     def _remember(self, entry: Flushed) -> None:
-        self._positions.append(entry.position)
-        self._offsets.append(entry.kafka_offset)
-        self._times.append(entry.time_ms)
+        self._entries += encode_entry(entry)
 
     def forget_inner(self, segment_start: int) -> None:
         """Drop the second-to-last entry from memory, not from the file, unless it marks a segment end."""
         if len(self) > 1 and self[-2].position > segment_start:
-            del self._positions[-2], self._offsets[-2], self._times[-2]
+            del self._entries[-2 * ENTRY_BYTES : -ENTRY_BYTES]
 
     def cut(self, position: int) -> None:
         """Remove the entries after a position, except the first. Must not be called after `forget_inner`."""
-        count = max(bisect_right(self._positions, position), 1)
+        count = max(self._count_up_to(position), 1)
         if count < len(self):
-            del self._positions[count:], self._offsets[count:], self._times[count:]
+            del self._entries[count * ENTRY_BYTES :]
             self._truncate()
 
     def _truncate(self) -> None:
@@ -123,28 +124,27 @@ class Positions:
 
     def begin_at(self, first: Flushed) -> None:
         """Durably make `first` the first entry, keeping the later ones."""
-        self.keep([first, *self.after(first.position)])
+        self._replace(encode_entry(first) + self._entries[self._count_up_to(first.position) * ENTRY_BYTES :])
 
     def forget_before(self, position: int) -> None:
         """Drop the entries before a position from memory, not from the file."""
-        count = bisect_left(self._positions, position)
-        del self._positions[:count], self._offsets[:count], self._times[:count]
+        count = self._count_up_to(position - 1)
+        del self._entries[: count * ENTRY_BYTES]
         self._forgotten += count
 
     def after(self, position: int) -> Iterator[Flushed]:
         """Iterate over the entries after a position."""
-        return (self[index] for index in range(bisect_right(self._positions, position), len(self)))
+        return (self[index] for index in range(self._count_up_to(position), len(self)))
 
     def keep(self, entries: Sequence[Flushed]) -> None:
         """Durably replace all entries."""
+        self._replace(b"".join(map(encode_entry, entries)))
+
+    def _replace(self, data: bytes) -> None:
         self._file.retire()
         self._file = SegmentFile(self._open_files, self._path)
-        self._filesystem.replace(self._path, b"".join(encode_entry(entry) for entry in entries))
-        self._forgotten = 0
-        for column in (self._positions, self._offsets, self._times):
-            del column[:]
-        for entry in entries:
-            self._remember(entry)
+        self._filesystem.replace(self._path, data)
+        self._entries, self._forgotten = bytearray(data), 0
 
     def close(self) -> None:
         self._file.retire()
@@ -153,19 +153,18 @@ class Positions:
 def indexed_end(filesystem: FileSystem, directory: str) -> int:
     """Return the highest position in a log's index without changing the file, or 0. Raises `OSError`."""
     path = f"{directory}/{POSITIONS_NAME}"
-    data = filesystem.read(path) if filesystem.exists(path) else b""
-    return max((entry.position for entry in _decode_entries(data)), default=0)
+    entries = _valid_prefix(filesystem.read(path) if filesystem.exists(path) else b"")
+    return int(_ENTRY.unpack(entries[-ENTRY_BYTES:])[0]) if entries else 0
 
 
-def _decode_entries(data: bytes) -> Iterator[Flushed]:
-    """Yield the entries before the first that is corrupt or out of order."""
-    position = -1
-    for start in range(0, len(data) - ENTRY_BYTES + 1, ENTRY_BYTES):
-        found = Flushed(*_FIELDS.unpack_from(data, start))
-        if data[start : start + ENTRY_BYTES] != encode_entry(found) or found.position <= position:
-            return
-        position = found.position
-        yield found
+def _valid_prefix(data: bytes) -> memoryview:
+    """Return the entries before the first that is corrupt or out of order."""
+    end, previous = 0, -1
+    for position, checksum in _ENTRY.iter_unpack(memoryview(data)[: len(data) - len(data) % ENTRY_BYTES]):
+        if checksum != zlib.crc32(data[end : end + _FIELDS.size]) or position <= previous:
+            break
+        end, previous = end + ENTRY_BYTES, position
+    return memoryview(data)[:end]
 
 
 def encode_entry(entry: Flushed) -> bytes:
