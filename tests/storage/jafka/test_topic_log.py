@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from ottla.clock import Timers
 from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.errors import CorruptMessage, KafkaStorageError, OffsetOutOfRange, UnsupportedForMessageFormat
@@ -420,6 +421,34 @@ def test_damage_in_an_older_segment_is_passed_over(tmp_path: Path) -> None:
     assert [int(value) for _, value in values(again, 0)] == [0, 1, 2, 3, 4, 5, 8, 9]
     assert [at for at, _ in values(again, 6)] == [6, 7]
     assert again.read(400, 1000) == data
+
+
+@pytest.mark.parametrize("read", [lambda log: log.read(0, 100), lambda log: values(log, 0)], ids=["jafka", "kafka"])
+def test_a_failing_read_is_an_outage_that_ends_without_a_request(tmp_path, read):
+    faults, timers = Faults(Random(0)), Timers()
+    host, _ = make_host(filesystem=FaultyFileSystem(LocalFileSystem(), faults))
+    host.retries.start(timers)
+    log = open_topic_log(tmp_path, host=host)
+    fill(log, 1)
+    faults.fails = lambda call, _: call == "pread"
+    with pytest.raises(KafkaStorageError, match="cannot be read"):
+        read(log)
+    for offline in ({log.partition}, set()):
+        host.clock.advance(1)
+        timers.run_due(host.clock.monotonic())
+        assert host.health.offline_partitions() == offline
+        faults.fails = None
+
+
+def test_corruption_that_a_read_finds_is_reported(tmp_path):
+    host, _ = make_host()
+    log = open_topic_log(tmp_path, host=host)
+    fill(log, 1)
+    path = tmp_path / f"{0:020d}.jafka"
+    path.write_bytes(path.read_bytes()[:-1] + b"x")
+    with pytest.raises(CorruptMessage):
+        values(log, 0)
+    assert [(problem.kind, problem.is_outage) for problem in host.health.problems()] == [("corruption", False)]
 
 
 def test_a_start_behind_the_files_is_told(tmp_path: Path) -> None:

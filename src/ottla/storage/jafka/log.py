@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.errors import KafkaStorageError, OffsetOutOfRange
+from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
 from ottla.health import Problem
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
@@ -283,16 +283,31 @@ class JafkaLog(ABC):
 
     def read(self, position: int, max_bytes: int) -> bytes:
         """Read from one segment. Raises `OffsetOutOfRange` outside the readable range, `KafkaStorageError`."""
+        try:
+            return self._read(position, max_bytes)
+        except OSError as error:
+            raise self._report_failed_read(error, partial(self._read, position, max_bytes)) from error
+
+    def _read(self, position: int, max_bytes: int) -> bytes:
         if not self.start <= position <= self.readable_end:
             raise OffsetOutOfRange
         segment = self._segments[self._index_of(position)]
         left = min(segment.end, self.readable_end) - position
         if left <= 0:
             return b""
-        try:
-            return segment.file.get().pread(min(max_bytes, left), position - segment.start)
-        except OSError as error:
-            raise KafkaStorageError(f"{segment.path} cannot be read: {error}") from error
+        return segment.file.get().pread(min(max_bytes, left), position - segment.start)
+
+    def _report_failed_read(self, error: OSError, read: Callable[[], object]) -> KafkaStorageError:
+        """Report an outage, which lasts while `read` raises `OSError`."""
+
+        def read_again() -> None:
+            with suppress(KafkaError):  # for example, retention has deleted the messages
+                read()
+            self._context.health.resolve("read", self.partition)
+
+        problem = Problem("read", self.partition, f"{self._directory} cannot be read: {error}", is_outage=True)
+        self._context.retries.report(problem, _log, read_again)
+        return KafkaStorageError(problem.message)
 
     def _index_of(self, position: int) -> int:
         """Return the index of the segment that contains a position."""

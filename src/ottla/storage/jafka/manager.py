@@ -259,10 +259,7 @@ class JafkaLogs:
         return ()
 
     def read(self, partition: TopicPartition, offset: int, limit: ReadLimit) -> ReadResult:
-        try:
-            return self.of_topic(partition).read_records(offset, limit)
-        except OSError as error:
-            raise KafkaStorageError(f"{partition} cannot be read at {offset}: {error}") from error
+        return self.of_topic(partition).read_records(offset, limit)
 
     def aborted_transactions(
         self, partition: TopicPartition, first_offset: int, up_to_offset: int

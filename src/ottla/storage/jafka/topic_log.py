@@ -18,6 +18,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.config.log_config import LogConfig
@@ -42,7 +43,7 @@ from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.scan import invalid_ranges, walk_valid
 from ottla.storage.jafka.segment import JafkaSegment, find_starts, segment_path, walk_file
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import CORRUPT_MARKER, clear_marker, mark_corrupt, save_removed
+from ottla.storage.log.corruption import CORRUPT_MARKER, REMEDY, clear_marker, mark_corrupt, save_removed
 
 _log = logging.getLogger(__name__)
 
@@ -274,8 +275,14 @@ class JafkaTopicLog(JafkaLog):
     def read_records(self, offset: int, limit: ReadLimit) -> ReadResult:
         """Convert up to `READ_BYTES` of records from `offset` into a batch; see `engine.RecordLog.read`.
 
-        Raises `OffsetOutOfRange`, `CorruptMessage`, `OSError`.
+        Raises `OffsetOutOfRange`, `CorruptMessage`, `KafkaStorageError`.
         """
+        try:
+            return self._read_records(offset, limit)
+        except OSError as error:
+            raise self._report_failed_read(error, partial(self._read_records, offset, limit)) from error
+
+    def _read_records(self, offset: int, limit: ReadLimit) -> ReadResult:
         if not self.log_start_offset <= offset <= self.next_kafka_offset:
             known = f"[{self.log_start_offset}, {self.next_kafka_offset}]"
             raise OffsetOutOfRange(f"offset {offset} of {self.partition} is not in {known}")
@@ -291,8 +298,10 @@ class JafkaTopicLog(JafkaLog):
 
         try:
             self._last_read = self._walk(offset, fill)
-        except KafkaError:
+        except KafkaError as error:
             if not batch.count:  # otherwise the next read reports it
+                message = f"{self.partition} is corrupt near offset {offset}: {error}; {REMEDY}"
+                self._context.health.report(Problem("corruption", self.partition, message), _log)
                 raise
         if not batch.count:
             return _EMPTY_READ
