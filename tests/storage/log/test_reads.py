@@ -10,12 +10,13 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import OffsetOutOfRange
+from ottla.model import MAX_TIMESTAMP
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import LoadPoint
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import offset_for_timestamp
-from tests.storage.harness import golden_lines, open_log, take_bytes
+from tests.storage.harness import golden_lines, make_batch, open_log, take_bytes
 
 FILES = LocalFileSystem()
 CASES = list(golden_lines("reads"))
@@ -118,3 +119,12 @@ def test_aborted_transactions_agree_with_kafka(tmp_path: Path, case: dict[str, A
 
 def _pair(txn: dict[str, int]) -> list[int]:
     return [txn["producerId"], txn["firstOffset"]]
+
+
+def test_a_search_for_the_newest_record_does_not_keep_every_index_in_memory(tmp_path):
+    log = open_log(tmp_path, LogConfig(internal_segment_bytes=170))
+    for timestamp_ms in (9000, *range(1000, 1039)):
+        log.append(make_batch(timestamp_ms=timestamp_ms), 0)
+    log.delete_records(1)
+    assert offset_for_timestamp(log, MAX_TIMESTAMP)[:2] == (1038, 39)
+    assert sum(segment.has_indexes for segment in log.segments) <= 5 < len(log.segments)

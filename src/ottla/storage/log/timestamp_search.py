@@ -110,8 +110,11 @@ def _find_newest_in_log(log: PartitionLog) -> TimestampOffset | None:
     found = find_max_timestamp(newest)
     if found is None or found.offset >= log.log_start_offset:
         return found
-    kept = [segment for segment in log.segments if segment.next_offset > log.log_start_offset]
-    candidates = [find_max_timestamp(segment, log.log_start_offset) for segment in kept]
+    candidates: list[TimestampOffset | None] = []
+    for segment in log.segments:
+        if segment.next_offset > log.log_start_offset:
+            log.keep_warm(segment)
+            candidates.append(find_max_timestamp(segment, log.log_start_offset))
     return max(filter(None, candidates), key=lambda candidate: candidate.timestamp_ms, default=None)
 
 
