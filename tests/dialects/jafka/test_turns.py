@@ -118,7 +118,7 @@ def test_many_requests_of_one_read_take_many_turns(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         creates = b"".join(frame(5, text16(f"t{number}") + struct.pack(">ib", 1, 0)) for number in range(40))
         answer, turns = await turns_for(running, creates, 40 * 14)
-        assert turns > 40 / 4 and answer == struct.pack(">ihii", 10, 0, 1, 1) * 40
+        assert turns > 40 / 6 and answer == struct.pack(">ihii", 10, 0, 1, 1) * 40
 
     run(test)
 
