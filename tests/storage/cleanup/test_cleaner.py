@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import gc
 import logging
 import random
 import shutil
@@ -20,6 +21,7 @@ from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.log.partition_log import PartitionLog
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import (
@@ -31,6 +33,7 @@ from tests.storage.harness import (
     make_batch,
     take_bytes,
 )
+from tests.support.batches import writable_batch
 
 COMPACT = frozenset({"compact"})
 START_MS = 1_750_000_000_000
@@ -607,6 +610,44 @@ def test_a_stuck_swap_does_not_stop_the_compaction_of_other_logs():
     for _ in range(4):
         log.advance(31)
     assert (list(log.read_committed()), log.problems(), log.files(".cleaned", ".swap")) == ([1], set(), {})
+
+
+def test_deleting_the_output_of_an_earlier_pass_spares_a_stuck_swap():
+    log = SimulatedPartition(cleanup_policy=COMPACT, properties={"log.cleaner.io.max.bytes.per.second": "1000"})
+    expected = {log.append(b"value", key=b"%d" % key): b"value" for key in range(5)}
+    busy = TP._replace(partition=1)  # keeps the cleaner from repeating the deletion before the next pass
+    log.manager.create(busy, TOPIC_ID, log.config)
+    log.manager.begin_append(busy, writable_batch(bytes(20_000), key=b"k"), 0)
+    for partition in (TP, busy):
+        log.manager.log(partition).roll()
+    first_failures = ["append", "remove"]
+
+    def fails(call, path):
+        is_output = path.startswith(log.directory) and ".cleaned" in path
+        return is_output and (first_failures.pop(0) if first_failures[:1] == [call] else call == "rename")
+
+    log.faults.fails = fails
+    for _ in range(150):
+        log.advance(1)
+    assert not first_failures
+    log.faults.fails = None
+    for _ in range(10):
+        log.advance(31)
+    assert (log.read_committed(), log.problems()) == (expected, set())
+
+
+def test_a_stuck_swap_releases_its_offset_map():
+    def count_maps():
+        gc.collect()
+        return sum(isinstance(one, OffsetMap) and len(one) > 0 for one in gc.get_objects())
+
+    log, before = SimulatedPartition(cleanup_policy=COMPACT), count_maps()
+    log.faults.fails = lambda call, path: call == "rename" and ".cleaned" in path
+    log.append(b"value", key=b"k")
+    log.manager.log(TP).roll()
+    for _ in range(3):
+        log.advance(15)
+    assert (log.problems(), count_maps()) == ({"compaction"}, before)
 
 
 def test_retention_gets_its_turn_on_a_log_that_keeps_the_cleaner_busy():

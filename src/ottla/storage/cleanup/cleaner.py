@@ -19,6 +19,7 @@ from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CleanedGroup, Compaction, CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
+from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -122,8 +123,8 @@ class Cleaner:
         """Start compacting the dirtiest eligible log, unless a pass is running."""
         if self.is_running or self._background.is_stopping:
             return
-        if self._leftovers:
-            log = next(iter(self._leftovers))
+        log = next((one for one in self._leftovers if not one.is_compacting), None)  # a stuck swap needs its files
+        if log is not None:
             del self._leftovers[log]
             self._delete_leftovers(log)
         else:
@@ -229,6 +230,7 @@ class Cleaner:
         self._timers.call_at(self._context.clock.monotonic() + RETRY_SECONDS, resume)
         if not current.is_stuck:
             current.is_stuck = True
+            current.steps, current.compaction.offsets = iter(()), OffsetMap(0)  # the next pass needs the memory
             self._set_idle(None)
 
     def _is_deleted(self, current: _Pass) -> bool:

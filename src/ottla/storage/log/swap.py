@@ -48,6 +48,7 @@ def commit_swap(filesystem: FileSystem, directory: str, base_offset: int) -> Non
     for suffix in (*INDEX_SUFFIXES, LOG_SUFFIX):
         with suppress(FileNotFoundError):
             filesystem.rename(path + suffix + CLEANED_SUFFIX, path + suffix + SWAP_SUFFIX)
+    filesystem.size(path + LOG_SUFFIX + SWAP_SUFFIX)  # raises if it is missing: the originals must then stay
     filesystem.sync_directory(directory)
 
 
