@@ -650,6 +650,16 @@ def test_a_stuck_swap_releases_its_offset_map():
     assert (log.problems(), count_maps()) == ({"compaction"}, before)
 
 
+def test_consumers_reach_the_end_of_a_log_whose_last_record_was_removed():
+    log = SimulatedPartition(cleanup_policy=COMPACT, delete_retention_ms=1)
+    log.append(b"kept", key=b"a")
+    log.append(None, key=b"b")
+    log.manager.log(TP).roll()
+    for _ in range(6):
+        log.advance(15)
+    assert log.read_committed() == {0: b"kept"}
+
+
 def test_retention_gets_its_turn_on_a_log_that_keeps_the_cleaner_busy():
     log = SimulatedPartition(
         cleanup_policy=("compact", "delete"),

@@ -107,7 +107,7 @@ class Compaction:
         self.cleaned_up_to = max(int(self.offsets.latest_offset) + 1, self._plan.first_dirty_offset)
         # A full map ends inside a segment. The rest of it is rewritten too, with its transaction index.
         transactions = CleanedTransactions(self._aborted)
-        retention = CompactionFilter(self.offsets, transactions, self._producers, self._now_ms)
+        retention = CompactionFilter(self.offsets, transactions, self._producers, self._now_ms, self._plan.end_offset)
         sources = [source for source in self._sources if source.base_offset < self.cleaned_up_to]
         for group in self._groups(sources):
             yield from self._rewrite(group, retention, transactions)

@@ -5,6 +5,7 @@
 * Aborted records are removed. A marker is retained while records of its transaction may remain, and then until its own
   delete horizon (KIP-534).
 * Each producer's last batch is retained, if only as a header, because it stores the sequence.
+* So is the last batch of a pass, or consumers of a log without later records would never reach its end.
 * Records without a key, written before the topic was compacted, are removed.
 """
 
@@ -106,6 +107,7 @@ class CompactionFilter:
 
     __slots__ = (
         "_discards",
+        "_end_offset",
         "_last_records",
         "_now_ms",
         "_offsets",
@@ -115,7 +117,12 @@ class CompactionFilter:
     )
 
     def __init__(
-        self, offsets: OffsetMap, transactions: CleanedTransactions, producers: Mapping[int, LastRecord], now_ms: int
+        self,
+        offsets: OffsetMap,
+        transactions: CleanedTransactions,
+        producers: Mapping[int, LastRecord],
+        now_ms: int,
+        end_offset: int,
     ) -> None:
         self.keeps_legacy_tombstones = True
         """Whether the current segment retains magic 0 and 1 tombstones, which have no delete horizon."""
@@ -125,6 +132,7 @@ class CompactionFilter:
         self._transactions = transactions
         self._last_records = producers
         self._now_ms = now_ms
+        self._end_offset = end_offset
         self._discards = False
 
     def check_batch(self, batch: RecordBatch | LegacyBatch) -> tuple[BatchRetention, bool]:
@@ -138,7 +146,7 @@ class CompactionFilter:
         else:
             is_empty = False
             self._discards = self._transactions.on_data_batch(batch)
-        if batch.has_producer_id and self._is_producers_last(batch):
+        if batch.next_offset == self._end_offset or (batch.has_producer_id and self._is_producers_last(batch)):
             return BatchRetention.RETAIN_EMPTY, is_empty
         return BatchRetention.DELETE if self._discards else BatchRetention.DELETE_EMPTY, is_empty
 
