@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import sys
+from random import Random
 from unittest.mock import patch
 
 import pytest
@@ -236,6 +237,17 @@ async def test_a_log_without_a_topic_is_reported(world, client):
     disk.write("/data/t-1/partition.metadata", disk.read("/data/t-0/partition.metadata"))
     await world.machine.start()
     assert "t-1 belongs to no topic" in problems(world)
+
+
+@simulated()
+async def test_a_topic_id_that_startup_restores_is_durable(world, client):
+    await client.check_writes((await client.create("t", 1, {})).partitions)
+    path, machine = "/data/t-0/partition.metadata", world.machine
+    original = machine.disk.read(path)
+    machine.kill()
+    machine.disk.replace(path, b"")
+    await machine.start()
+    assert all(machine.disk.cut_power(Random(seed)).read(path) == original for seed in range(5))
 
 
 @simulated()

@@ -183,9 +183,8 @@ class PartitionRegistry:
             location = self._by_partition[partition]
             if location.topic_id == ZERO_TOPIC_ID and not location.is_foreign and not location.directory.was_clean:
                 location.topic_id = TopicId(random_uuid())
-                path = f"{location.directory.partition_path(partition)}/{PARTITION_METADATA}"
                 with suppress(OSError):  # the id in memory protects this run
-                    self._filesystem.replace(path, format_partition_metadata(location.topic_id).encode())
+                    self._write_topic_id(location.directory.partition_path(partition), location.topic_id, durable=True)
 
     def _has_files(self, partition: TopicPartition) -> bool:
         location = self._by_partition.get(partition)
@@ -261,19 +260,19 @@ class PartitionRegistry:
     def make_directory(self, path: str, topic_id: TopicId) -> None:
         """Create a directory with its `partition.metadata`. Raises `OSError`."""
         self._filesystem.make_directory(path)
-        self._write_topic_id(path, topic_id)
+        self._write_topic_id(path, topic_id, durable=False)
 
     def complete(self, partition: TopicPartition, topic_id: TopicId) -> None:
         """Assign an existing partition to a topic, writing a missing topic id. Raises `OSError`."""
         location = self.location(partition)
         location.is_foreign = False
         if location.topic_id == ZERO_TOPIC_ID:
-            self._write_topic_id(location.directory.partition_path(partition), topic_id)
+            self._write_topic_id(location.directory.partition_path(partition), topic_id, durable=True)
             location.topic_id = topic_id
 
-    def _write_topic_id(self, path: str, topic_id: TopicId) -> None:
+    def _write_topic_id(self, path: str, topic_id: TopicId, *, durable: bool) -> None:
         data = format_partition_metadata(topic_id).encode()
-        self._filesystem.replace(f"{path}/{PARTITION_METADATA}", data, durable=False)
+        self._filesystem.replace(f"{path}/{PARTITION_METADATA}", data, durable=durable)
 
     def remove_and_rename(
         self, partition: TopicPartition, suffix: str, sync_metadata: Callable[[], None] | None = None
