@@ -238,27 +238,49 @@ def test_an_interrupted_cut_can_be_repeated(data, cut_at):
     assert start(data) == ["a"]
 
 
-@pytest.mark.parametrize("remedy", ["cut", "restore"])
-def test_producer_ids_and_leader_epochs_are_not_reused_after_lost_metadata(original, data, remedy):
-    async def produce():
+def produce(data):
+    """Start a broker, and return the offset of a new producer's record and the leader epoch."""
+
+    async def run():
         async with running_broker({"log.dirs": str(data)}) as running, Producer(running.address) as producer:
             sent = await (await producer.send("a", b"value"))
             return sent.offset, running.broker.metadata.view.topic("a").partitions[0].leader_epoch
 
-    sizes = {path: path.stat().st_size for path in (data / METADATA).glob("*.log")}
-    _, first_epoch = asyncio.run(produce())
-    if remedy == "cut":
-        for path in (data / METADATA).glob("*.log"):
-            os.truncate(path, sizes.get(path, 0))
-        (data / ".ottla-metadata-checkpoint").unlink()  # as if the broker had crashed before a checkpoint
-        assert tool(data, "repair", "--cut-metadata")[0] == 0
-    else:
+    return asyncio.run(run())
+
+
+def test_producer_ids_and_leader_epochs_are_not_reused_after_restoring_older_copies(original, data, tmp_path):
+    results = [produce(data)]
+    longer = shutil.copytree(data / METADATA, tmp_path / "longer")
+    results.append(produce(data))
+    for backup in (original / METADATA, original / METADATA, longer):
         shutil.rmtree(data / METADATA)
-        shutil.copytree(original / METADATA, data / METADATA)
-    offset, epoch = asyncio.run(produce())
+        shutil.copytree(backup, data / METADATA)
+        assert "older copy" in tool(data, "verify")[1][0]["problem"]
+        results.append(produce(data))
+    offsets, epochs = zip(*results, strict=True)
+    assert (offsets, list(epochs)) == ((0, 1, 2, 3, 4), sorted(set(epochs)))
+    assert tool(data, "verify") == (0, [])
+
+
+def test_a_new_cluster_ignores_the_hidden_files_of_an_earlier_one(data, caplog):
+    for path in data.glob("[!.]*"):
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    assert start(data) == []
+    assert "older copy" not in caplog.text
+
+
+def test_producer_ids_and_leader_epochs_are_not_reused_after_a_cut(data):
+    sizes = {path: path.stat().st_size for path in (data / METADATA).glob("*.log")}
+    _, first_epoch = produce(data)
+    for path in (data / METADATA).glob("*.log"):
+        os.truncate(path, sizes.get(path, 0))
+    (data / ".ottla-metadata-checkpoint").unlink()  # as if the broker had crashed before a checkpoint
+    assert tool(data, "repair", "--cut-metadata")[0] == 0
+    offset, epoch = produce(data)
     assert offset == 1
     assert epoch > first_epoch
-    assert asyncio.run(produce()) == (2, epoch + 2)
+    assert produce(data) == (2, epoch + 2)
 
 
 def test_a_broker_starts_after_a_cut_without_space_for_a_snapshot(data):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
@@ -36,6 +37,7 @@ from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metada
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
 from ottla.storage.logdir.directory import META_PROPERTIES, DirectoryError, MetaProperties, check_known, check_none_lost
+from ottla.storage.logdir.metadata_progress import MetadataProgress, forget_progress, read_progress
 from ottla.storage.logdir.quorum_state import CorruptQuorumState
 from ottla.storage.logdir.reserve import release_reserve, renew_reserve
 from ottla.storage.manager import LogManager
@@ -43,6 +45,8 @@ from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
+
+_log = logging.getLogger("ottla.storage.kraft.log")
 
 METADATA_FORMAT_LEVEL: Final = 33
 """The `metadata.version` of new directories: that of Kafka 4.4."""
@@ -77,6 +81,7 @@ class LocalEngine:
         self._log = LogManager(config, clock, offload, self._filesystem)
         self._membership = LocalMembership(config.node_id, config.rack)
         self._is_recovered = False
+        self._durable_progress: MetadataProgress | None = None
         """True once all logs are recovered. Before that, `close` must not record a clean shutdown."""
 
     async def open(self) -> EngineParts:
@@ -111,10 +116,13 @@ class LocalEngine:
         with _as_start_error():
             release_reserve(self._filesystem, self._metadata_log.directory.path)
             self._log.begin()
+            paths = [directory.path for directory in self._log.directories]
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
+                forget_progress(self._filesystem, paths)
                 self._metadata.load()
             self._metadata_log.open(self._metadata_log_config())
+            loaded, known = self._progress, read_progress(self._filesystem, paths)
             self._log.resolve_deleted(self._topic_of)
             assigned = list(assigned_partitions(self._metadata.view, self._config.node_id))
             self._log.loader.registry.report_missing(assigned, self._log.health)
@@ -128,8 +136,10 @@ class LocalEngine:
         self._is_recovered = True
         self._metadata.settings.watch(self._apply_settings)
         self._metadata.register(self._identity(self._meta, listeners))
-        if self._metadata_log.was_cut and not self._is_read_only:
-            self._skip_lost_ids()
+        if not self._is_read_only:
+            if self._metadata_log.was_cut or loaded.is_behind(known):
+                self._skip_lost_ids(known)
+            self._log.metadata_progress = self._find_durable_progress
         if foreign := self._log.foreign_logs():
             self._adopt_jafka_logs(foreign)
         self._metadata.watch_snapshot_age(self._timers, self._clock)
@@ -286,13 +296,26 @@ class LocalEngine:
             rack=self._config.rack,
         )
 
-    def _skip_lost_ids(self) -> None:
+    @property
+    def _progress(self) -> MetadataProgress:
+        return MetadataProgress(self._metadata_log.next_offset, self._metadata.state.next_producer_id)
+
+    def _find_durable_progress(self) -> MetadataProgress | None:
+        if self._metadata_log.high_watermark == self._metadata_log.next_offset:
+            self._durable_progress = self._progress
+        return self._durable_progress
+
+    def _skip_lost_ids(self, known: MetadataProgress) -> None:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
-        skip_lost_ids(self._metadata)
+        _log.warning("the metadata was cut or is an older copy, so the topics that it lacks are not served")
+        skip_lost_ids(self._metadata, known.next_producer_id)
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
             self._metadata_log.forget_cut()
+            for directory in self._log.directories:  # now, because the operator may restore another copy next
+                checkpoint = self._progress.checkpoint(directory)
+                directory.write_checkpoint(checkpoint.name, checkpoint.offsets)
 
     def _adopt_jafka_logs(self, logs: Sequence[TopicPartition]) -> None:
         from ottla.broker.adapters.jafka_topics import take_over  # rarely needed

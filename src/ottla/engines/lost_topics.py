@@ -1,19 +1,22 @@
-"""Names the topics that cutting the metadata log loses."""
+"""Names the topics that a cut of the metadata log, or an older copy of it, loses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.state import MetadataState
 from ottla.errors import KafkaError
-from ottla.model import ZERO_TOPIC_ID
+from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID
 from ottla.protocol.primitives import DecodeError
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.kraft.segments import CUT_MARKER
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import LogDirectory
+from ottla.storage.logdir.metadata_progress import MetadataProgress, read_progress
 from ottla.storage.tools.finding import Finding
-from ottla.storage.tools.repair_metadata import MetadataRepair
+from ottla.storage.tools.repair_metadata import MetadataRepair, plan_metadata_repair
 
 
 def find_lost_topics(filesystem: FileSystem, path: str, plan: MetadataRepair) -> Iterator[Finding]:
@@ -35,6 +38,19 @@ def find_lost_topics(filesystem: FileSystem, path: str, plan: MetadataRepair) ->
         else:
             continue
         yield Finding(log_path, f"{problem}; the files are kept, but not served")
+
+
+def find_outdated(filesystem: FileSystem, path: str) -> Iterator[Finding]:
+    """Report an intact metadata log that is older than the rest of its log directory. Raises `OSError`."""
+    known, log_path = read_progress(filesystem, [path]), f"{path}/{METADATA_TOPIC}-0"
+    if not known.end_offset or filesystem.exists(f"{log_path}/{CUT_MARKER}"):
+        return
+    plan = plan_metadata_repair(filesystem, log_path)
+    if plan.cause is None:
+        with suppress(KafkaError, MetadataRefused, DecodeError):  # startup reports it
+            if MetadataProgress(plan.end_offset, _replay_kept(filesystem, plan).next_producer_id).is_behind(known):
+                yield Finding(log_path, "is an older copy than the rest of the directory")
+                yield from find_lost_topics(filesystem, path, plan)
 
 
 def _replay_kept(filesystem: FileSystem, plan: MetadataRepair) -> MetadataState:

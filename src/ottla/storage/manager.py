@@ -64,6 +64,7 @@ from ottla.storage.logdir.directory import (
     STRAY_SUFFIX,
     LogDirectory,
 )
+from ottla.storage.logdir.metadata_progress import MetadataProgress
 from ottla.storage.maintenance import LogMaintenance
 from ottla.storage.partitions.creation import DirectoryCreator
 from ottla.storage.partitions.future_log import FoundFuture
@@ -96,6 +97,7 @@ class LogManager:
         "directory_admin",
         "formats",
         "loader",
+        "metadata_progress",
     )
 
     def __init__(self, config: BrokerConfig, clock: Clock, offload: Offload, filesystem: FileSystem) -> None:
@@ -124,6 +126,8 @@ class LogManager:
         self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context.retries)
         self._moves = LogMoves(self, self._context, self._background, self._deletions)
         self._futures: list[FoundFuture] = []
+        self.metadata_progress: Callable[[], MetadataProgress | None] | None = None
+        """Returns what to checkpoint about the metadata, or None to leave that file as it is."""
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)
         self.directory_admin = DirectoryAdmin(self.loader, self._moves, self._checkpointer, filesystem)
         self._maintenance = LogMaintenance(
@@ -252,9 +256,11 @@ class LogManager:
         self._checkpointer.write_now()
 
     def _collect_checkpoints(self) -> list[Checkpoint]:
-        return collect_checkpoints(
+        checkpoints = collect_checkpoints(
             self.directories, self._registry.by_partition, self.loader.opened, self._moves.destination_of
         )
+        progress = None if self.metadata_progress is None else self.metadata_progress()
+        return checkpoints if progress is None else [*checkpoints, *map(progress.checkpoint, self.directories)]
 
     # ---- partitions
 

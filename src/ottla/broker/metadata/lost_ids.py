@@ -18,12 +18,16 @@ PRODUCER_ID_MARGIN: Final = 1_000_000_000
 """Both exceed what the lost records can have handed out."""
 
 
-def skip_lost_ids(controller: LocalController) -> None:
-    """The broker must be registered. Raises `KafkaStorageError`."""
+def skip_lost_ids(controller: LocalController, known_producer_id: int) -> None:
+    """The broker must be registered. Raises `KafkaStorageError`.
+
+    `known_producer_id` was the next id before the loss. It shows how often the lost metadata had skipped epochs too.
+    """
     state = controller.state
-    next_id = state.next_producer_id + PRODUCER_ID_MARGIN
+    next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN
+    epochs = EPOCH_MARGIN * (next_id // PRODUCER_ID_MARGIN - state.next_producer_id // PRODUCER_ID_MARGIN)
     record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
     controller.commit(Decision([record], None))
     for topic in list(state.topics()):
-        raised = [one._replace(leader_epoch=one.leader_epoch + EPOCH_MARGIN) for one in topic.partitions]
+        raised = [one._replace(leader_epoch=one.leader_epoch + epochs) for one in topic.partitions]
         controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))

@@ -176,13 +176,15 @@ def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_c
 
 def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
     from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
+    from ottla.engines.lost_topics import find_outdated
 
     expected = read_expected_logs(filesystem, str(directory))
     if expected is None and filesystem.exists(str(directory / f"{METADATA_TOPIC}-0")):
         say(f"{directory} has no readable cluster metadata, so missing partitions may go unnoticed")
     elif expected is None:
         say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
-    return list(find_missing(filesystem, str(directory), expected))
+    outdated = () if expected is None else find_outdated(filesystem, str(directory))
+    return [*outdated, *find_missing(filesystem, str(directory), expected)]
 
 
 def _display(value: object) -> object:

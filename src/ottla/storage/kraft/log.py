@@ -188,7 +188,7 @@ class MetadataLog:
 
     @property
     def was_cut(self) -> bool:
-        """True if a repair or a restore has discarded records since the last `forget_cut`."""
+        """True if a repair has discarded records since the last `forget_cut`."""
         return self._filesystem.exists(f"{self._path}/{CUT_MARKER}")
 
     def forget_cut(self) -> None:
@@ -242,7 +242,6 @@ class MetadataLog:
         if not self._is_checked:
             self.check()
         self._snapshots.remove_unfinished()
-        self._check_not_outdated()
         self._opened = self._manager.loader.open_metadata_log(self.directory, config, self._snapshot_offset)
         self._corruption = None  # recovery truncated it
         if self._loaded_end not in (None, self.next_offset):
@@ -273,18 +272,6 @@ class MetadataLog:
             )
         )
         return self._leader_epoch
-
-    def _check_not_outdated(self) -> None:
-        """Treat a log that was restored from an older copy as cut."""
-        known_end = max(directory.read_metadata_offset() for directory in self._manager.directories)
-        if self._loaded_end and self._loaded_end < known_end and not self.was_cut:
-            _log.warning(
-                "%s is an older copy: it lacks the changes from offset %d to %d, so later topics are not served",
-                self._path,
-                self._loaded_end,
-                known_end - 1,
-            )
-            self._filesystem.replace(f"{self._path}/{CUT_MARKER}", b"")
 
     def _check_no_partitions(self) -> None:
         """Refuse to recreate a lost metadata log while partitions exist: their topics would be lost."""

@@ -17,8 +17,6 @@ RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 LOG_START_OFFSETS: Final = "log-start-offset-checkpoint"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 CLEANER_OFFSETS: Final = "cleaner-offset-checkpoint"
-METADATA_OFFSET: Final = ".ottla-metadata-checkpoint"
-"""How far the metadata log had grown. It is outside that log's directory, so that it reveals an older copy."""
 PARTITION_METADATA: Final = "partition.metadata"
 
 _VERSION: Final = "0"

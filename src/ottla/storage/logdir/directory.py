@@ -29,10 +29,8 @@ from ottla.storage.fs.files import FileSystem, Lock
 from ottla.storage.logdir.checkpoint_files import (
     CLEANER_OFFSETS,
     LOG_START_OFFSETS,
-    METADATA_OFFSET,
     PARTITION_METADATA,
     RECOVERY_POINTS,
-    CorruptCheckpoint,
     read_offsets,
     write_offsets,
 )
@@ -331,12 +329,6 @@ class LogDirectory:
 
     def read_clean_offsets(self) -> dict[TopicPartition, int]:
         return self._read_checkpoint(CLEANER_OFFSETS)
-
-    def read_metadata_offset(self) -> int:
-        """Return the checkpointed end of the metadata log, or 0 if it is unknown."""
-        with suppress(CorruptCheckpoint):
-            return max(self._read_checkpoint(METADATA_OFFSET).values(), default=0)
-        return 0
 
     def _read_checkpoint(self, name: str) -> dict[TopicPartition, int]:
         offsets = self._checkpointed[name] = read_offsets(self._filesystem, self._file(name))

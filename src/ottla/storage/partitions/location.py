@@ -11,13 +11,12 @@ from typing import Final, NamedTuple
 from ottla.config.log_config import LogConfig
 from ottla.config.topic_settings import JAFKA_FORMAT
 from ottla.errors import KafkaStorageError
-from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (
     HIGH_WATERMARKS,
     LOG_START_OFFSETS,
-    METADATA_OFFSET,
     RECOVERY_POINTS,
     CorruptCheckpoint,
     read_topic_id,
@@ -97,7 +96,6 @@ def collect_checkpoints(
 ) -> list[Checkpoint]:
     """Return the current checkpoints. A moving log's start offset is also stored at its destination."""
     checkpoints: list[Checkpoint] = []
-    metadata = logs.get(TopicPartition(METADATA_TOPIC, 0))
     for directory in directories:
         recovery_points: dict[TopicPartition, int] = {}
         log_start_offsets: dict[TopicPartition, int] = {}
@@ -120,9 +118,6 @@ def collect_checkpoints(
             Checkpoint(directory, LOG_START_OFFSETS, log_start_offsets, directory.removals),
             Checkpoint(directory, HIGH_WATERMARKS, high_watermarks, directory.removals),
         ]
-        if metadata is not None:
-            offsets = {metadata.partition: metadata.high_watermark}
-            checkpoints.append(Checkpoint(directory, METADATA_OFFSET, offsets, directory.removals))
     return checkpoints
 
 

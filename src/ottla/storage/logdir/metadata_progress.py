@@ -1,0 +1,49 @@
+"""How far the metadata had come, checkpointed outside its directory so that a restored older copy is recognized.
+
+The file has the format of an offset checkpoint, with one row for each field. Kafka ignores it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from ottla.model import TopicPartition
+from ottla.storage.fs.files import FileSystem
+from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint, read_offsets
+from ottla.storage.logdir.checkpointer import Checkpoint
+from ottla.storage.logdir.directory import LogDirectory
+
+FILE_NAME: Final = ".ottla-metadata-checkpoint"
+_END_OFFSET: Final = TopicPartition("end-offset", 0)
+_NEXT_PRODUCER_ID: Final = TopicPartition("next-producer-id", 0)
+
+
+class MetadataProgress(NamedTuple):
+    end_offset: int
+    next_producer_id: int
+
+    def is_behind(self, other: MetadataProgress) -> bool:
+        return self.end_offset < other.end_offset or self.next_producer_id < other.next_producer_id
+
+    def checkpoint(self, directory: LogDirectory) -> Checkpoint:
+        rows = {_END_OFFSET: self.end_offset, _NEXT_PRODUCER_ID: self.next_producer_id}
+        return Checkpoint(directory, FILE_NAME, rows, directory.removals)
+
+
+def read_progress(filesystem: FileSystem, directories: Iterable[str]) -> MetadataProgress:
+    """Return the highest values in any of the log directories, or zeros. Raises `OSError`."""
+    end_offset = next_producer_id = 0
+    for directory in directories:
+        with suppress(CorruptCheckpoint):
+            rows = read_offsets(filesystem, f"{directory}/{FILE_NAME}")
+            end_offset = max(end_offset, rows.get(_END_OFFSET, 0))
+            next_producer_id = max(next_producer_id, rows.get(_NEXT_PRODUCER_ID, 0))
+    return MetadataProgress(end_offset, next_producer_id)
+
+
+def forget_progress(filesystem: FileSystem, directories: Iterable[str]) -> None:
+    """Remove what an earlier cluster has left. Raises `OSError`."""
+    for directory in directories:
+        filesystem.remove(f"{directory}/{FILE_NAME}")
