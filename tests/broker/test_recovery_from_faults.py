@@ -239,6 +239,32 @@ async def test_a_log_without_a_topic_is_reported(world, client):
     assert "t-1 belongs to no topic" in problems(world)
 
 
+@pytest.mark.parametrize("log_format", ["kafka", "jafka"])
+@simulated({"log.cleanup.policy": "compact,delete"})
+async def test_background_jobs_spare_a_log_whose_topic_is_missing_from_restored_metadata(world, client, log_format):
+    async def restore(files):
+        world.machine.kill()
+        world.machine.disk.remove_tree("/data/__cluster_metadata-0")
+        world.machine.disk.make_directory("/data/__cluster_metadata-0")
+        for path, data in files.items():
+            world.machine.disk.write(path, data)
+        assert await world.machine.start() is None
+
+    def back_up():
+        return {path: bytes(data) for path, data in world.machine.disk.contents().items() if "_metadata-0/" in path}
+
+    await asyncio.sleep(1)
+    older = back_up()
+    settings = {"ottla.format": log_format, "retention.ms": -1, "cleanup.policy": "delete", "segment.ms": 1}
+    (partition,) = (await client.create("t", 1, settings)).partitions
+    await client.check_writes([partition] * 10)
+    current = back_up()
+    await restore(older)
+    await world.loop.leap(30 * DAY, steps=3)
+    await restore(current)
+    assert len(await client.read_all(partition)) == 10
+
+
 @simulated()
 async def test_a_topic_id_that_startup_restores_is_durable(world, client):
     await client.check_writes((await client.create("t", 1, {})).partitions)

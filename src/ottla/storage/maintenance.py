@@ -281,6 +281,7 @@ class LogMaintenance:
             if location.is_created
             and location.has_kafka_format
             and not location.is_obsolete
+            and not location.is_stray
             and location.corruption is None
         ]
 
@@ -289,7 +290,10 @@ class LogMaintenance:
         locations = [
             (partition, location)
             for partition, location in self._registry.by_partition.items()
-            if location.is_created and location.config.is_compacted and location.has_kafka_format
+            if location.is_created
+            and location.config.is_compacted
+            and location.has_kafka_format
+            and not location.is_stray
         ]
         unknown = [one for one in locations if one[0] not in opened and not one[1].is_scanned]
         if unknown:

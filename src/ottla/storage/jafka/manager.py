@@ -182,7 +182,7 @@ class JafkaLogs:
     def _find(self, partition: TopicPartition) -> JafkaLog | None:
         """Open a partition's log or its existing mirror, if it has either. Raises `OSError`, `KafkaError`."""
         location, filesystem = self._registry.by_partition.get(partition), self._context.filesystem
-        if location is None or partition in self._mirrors:
+        if location is None or location.is_stray or partition in self._mirrors:
             return self._mirrors.get(partition)
         if location.config.is_jafka:
             return self.of_topic(partition)

@@ -45,6 +45,7 @@ class PartitionLocation:
         "is_new",
         "is_obsolete",
         "is_scanned",
+        "is_stray",
         "log_start_offset",
         "recovery_point",
         "topic_id",
@@ -64,6 +65,8 @@ class PartitionLocation:
         """False while the directory is waiting to be created; see `creation`."""
         self.is_foreign = False
         """True for a log written by another server (Jafka) that has no topic yet."""
+        self.is_stray = False
+        """True for a log without a topic. Its settings are unknown, so no background job may modify it."""
         self.corruption: KafkaStorageError | None = None
         """Why the log stays offline until it is repaired."""
         self.is_scanned = False

@@ -175,12 +175,13 @@ class PartitionRegistry:
             )
 
     def identify_strays(self, expected: Iterable[TopicPartition]) -> None:
-        """Give a random id to each log that has neither a topic nor an id after a crash.
+        """Mark the logs that have no topic, and give a random id to those that have none after a crash.
 
-        It may be that of a deleted topic, whose records a later topic of the same name must not adopt.
+        They may be those of a deleted topic, whose records a later topic of the same name must not adopt.
         """
         for partition in sorted(self._by_partition.keys() - set(expected)):
             location = self._by_partition[partition]
+            location.is_stray = True
             if location.topic_id == ZERO_TOPIC_ID and not location.is_foreign and not location.directory.was_clean:
                 location.topic_id = TopicId(random_uuid())
                 with suppress(OSError):  # the id in memory protects this run
@@ -265,7 +266,7 @@ class PartitionRegistry:
     def complete(self, partition: TopicPartition, topic_id: TopicId) -> None:
         """Assign an existing partition to a topic, writing a missing topic id. Raises `OSError`."""
         location = self.location(partition)
-        location.is_foreign = False
+        location.is_foreign = location.is_stray = False
         if location.topic_id == ZERO_TOPIC_ID:
             self._write_topic_id(location.directory.partition_path(partition), topic_id, durable=True)
             location.topic_id = topic_id
