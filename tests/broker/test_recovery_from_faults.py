@@ -266,6 +266,24 @@ async def test_background_jobs_spare_a_log_whose_topic_is_missing_from_restored_
 
 
 @simulated()
+async def test_an_interrupted_creation_is_not_reported_as_the_loss_of_a_deleted_topic(world, client):
+    topic = await client.create("t", 1, {"file.delete.delay.ms": 1_000})
+    await client.check_writes(topic.partitions)
+    await asyncio.sleep(2 * MINUTE)
+    await client.delete(topic)
+    await asyncio.sleep(5)
+    world.device.max_open_files = 0
+    creation = asyncio.create_task(client.create("t", 1, {}))
+    await asyncio.sleep(1)
+    world.machine.kill()
+    creation.cancel()
+    world.device.heal()
+    await world.machine.start()
+    assert world.machine.process.server.broker.find_topic("t") is not None
+    assert not problems(world)
+
+
+@simulated()
 async def test_a_topic_id_that_startup_restores_is_durable(world, client):
     await client.check_writes((await client.create("t", 1, {})).partitions)
     path, machine = "/data/t-0/partition.metadata", world.machine

@@ -306,8 +306,10 @@ class LogManager:
             raise
 
     def _delete(self, partition: TopicPartition) -> None:
-        delay_ms = self._registry.location(partition).config.file_delete_delay_ms
-        self._deletions.add([self._remove_and_rename(partition, DELETE_SUFFIX)], delay_ms)
+        location = self._registry.location(partition)
+        self._deletions.add([self._remove_and_rename(partition, DELETE_SUFFIX)], location.config.file_delete_delay_ms)
+        if location.recovery_point:  # its row must not outlive the directory that explains it; see `stale_offsets`
+            self._checkpointer.write_soon()
 
     def _remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
         self._moves.forget(partition)
