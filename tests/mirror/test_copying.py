@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ottla.client import sync
+from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.model import MAX_TIMESTAMP, TopicPartition
 from ottla.records.compression import Codec
@@ -124,6 +124,24 @@ def test_the_copy_reaches_the_end_when_compaction_has_removed_the_last_batches(p
     pair.copy()
     assert bounds(pair.target) == (0, 2)
     pair.promote()
+
+
+def test_the_copier_continues_after_the_target_has_removed_its_last_tombstone(pair):
+    configs = COMPACTED | {"delete.retention.ms": 1000, "max.compaction.lag.ms": 1000}
+    pair.source.create_topic("orders", 1, configs=configs)
+    with sync.Producer(pair.source.address, settings=ProducerSettings(enable_idempotence=False)) as producer:
+        for key, value in (("a", "1"), ("b", None)):
+            producer.send("orders", value, key=key)
+    pair.copy()
+    pair.target.stop()
+    (pair.target.directory / "orders-0" / f"{2:020}.log").touch()  # as after a roll
+    pair.target.restart()
+    for _ in range(3):
+        pair.target.advance(60)
+    assert values(pair.target) == [b"1"]
+    pair.source.produce("orders", "2", key="c")
+    pair.copy("--accept-compaction")
+    assert values(pair.target) == [b"1", b"2"]
 
 
 def test_a_mirror_outlives_its_retention_until_it_is_promoted(orders):
