@@ -263,6 +263,25 @@ def test_producer_ids_and_leader_epochs_are_not_reused_after_restoring_older_cop
     assert tool(data, "verify") == (0, [])
 
 
+def test_leader_epochs_stay_small_after_losing_the_producer_ids_of_a_mirror(data):
+    (data / ".ottla-metadata-checkpoint").write_text(f"0\n2\nend-offset 0 1\nnext-producer-id 0 {2**50}\n")
+    assert 10_000 < produce(data)[1] < 20_000
+
+
+def test_verify_recognizes_an_older_copy_in_a_separate_metadata_directory(tmp_path):
+    async def run():
+        async with running_broker({"log.dirs": str(tmp_path / "data"), "metadata.log.dir": str(separate)}):
+            pass
+
+    separate = tmp_path / "separate"
+    asyncio.run(run())
+    backup = shutil.copytree(separate / METADATA, tmp_path / "backup")
+    asyncio.run(run())
+    shutil.rmtree(separate / METADATA)
+    backup.rename(separate / METADATA)
+    assert "older copy" in tool(separate, "verify")[1][0]["problem"]
+
+
 def test_a_new_cluster_ignores_the_hidden_files_of_an_earlier_one(data, caplog):
     for path in data.glob("[!.]*"):
         shutil.rmtree(path) if path.is_dir() else path.unlink()

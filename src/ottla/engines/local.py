@@ -80,8 +80,8 @@ class LocalEngine:
         self._filesystem: FileSystem = filesystem if filesystem is not None else LocalFileSystem()
         self._log = LogManager(config, clock, offload, self._filesystem)
         self._membership = LocalMembership(config.node_id, config.rack)
-        self._is_recovered = False
         self._durable_progress: MetadataProgress | None = None
+        self._is_recovered = False
         """True once all logs are recovered. Before that, `close` must not record a clean shutdown."""
 
     async def open(self) -> EngineParts:
@@ -116,7 +116,7 @@ class LocalEngine:
         with _as_start_error():
             release_reserve(self._filesystem, self._metadata_log.directory.path)
             self._log.begin()
-            paths = [directory.path for directory in self._log.directories]
+            paths = [directory.path for directory in self._log.all_directories]
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
                 forget_progress(self._filesystem, paths)
@@ -313,7 +313,7 @@ class LocalEngine:
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
             self._metadata_log.forget_cut()
-            for directory in self._log.directories:  # now, because the operator may restore another copy next
+            for directory in self._log.all_directories:  # now, because the operator may restore another copy next
                 checkpoint = self._progress.checkpoint(directory)
                 directory.write_checkpoint(checkpoint.name, checkpoint.offsets)
 

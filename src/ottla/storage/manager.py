@@ -260,7 +260,7 @@ class LogManager:
             self.directories, self._registry.by_partition, self.loader.opened, self._moves.destination_of
         )
         progress = None if self.metadata_progress is None else self.metadata_progress()
-        return checkpoints if progress is None else [*checkpoints, *map(progress.checkpoint, self.directories)]
+        return checkpoints if progress is None else [*checkpoints, *map(progress.checkpoint, self.all_directories)]
 
     # ---- partitions
 

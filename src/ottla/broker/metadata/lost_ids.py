@@ -12,6 +12,7 @@ from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import ProducerIdsRecord
+from ottla.model import PRODUCER_ID_RANGE_BITS
 
 EPOCH_MARGIN: Final = 10_000
 PRODUCER_ID_MARGIN: Final = 1_000_000_000
@@ -24,10 +25,12 @@ def skip_lost_ids(controller: LocalController, known_producer_id: int) -> None:
     `known_producer_id` was the next id before the loss. It shows how often the lost metadata had skipped epochs too.
     """
     state = controller.state
-    next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN
-    epochs = EPOCH_MARGIN * (next_id // PRODUCER_ID_MARGIN - state.next_producer_id // PRODUCER_ID_MARGIN)
-    record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
-    controller.commit(Decision([record], None))
+    # A mirror moves the ids to the start of a new range, which is no skip.
+    lost_ids = min(known_producer_id - state.next_producer_id, known_producer_id % (1 << PRODUCER_ID_RANGE_BITS))
+    epochs = EPOCH_MARGIN * (1 + round(max(lost_ids, 0) / PRODUCER_ID_MARGIN))
     for topic in list(state.topics()):
         raised = [one._replace(leader_epoch=one.leader_epoch + epochs) for one in topic.partitions]
         controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))
+    next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN
+    record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
+    controller.commit(Decision([record], None))  # last, so that an interrupted skip is repeated in full
