@@ -284,6 +284,21 @@ async def test_an_interrupted_creation_is_not_reported_as_the_loss_of_a_deleted_
 
 
 @simulated()
+async def test_a_deletion_that_a_power_cut_undoes_keeps_the_log_start_offset(world, client):
+    topic = await client.create("t", 1, {})
+    await client.check_writes(topic.partitions * 3)
+    await client.trim(*topic.partitions, 2)
+    await asyncio.sleep(2 * MINUTE)
+    world.machine.disk.sync_fails = lambda path: path == f"/data/__cluster_metadata-0/{0:020}.log"
+    with pytest.raises(KafkaStorageError):
+        await client.delete(topic)
+    await asyncio.sleep(1)
+    world.machine.cut_power()
+    await world.machine.start()
+    assert world.machine.process.server.broker.partition("t", 0).offsets().log_start_offset == 2
+
+
+@simulated()
 async def test_a_topic_id_that_startup_restores_is_durable(world, client):
     await client.check_writes((await client.create("t", 1, {})).partitions)
     path, machine = "/data/t-0/partition.metadata", world.machine

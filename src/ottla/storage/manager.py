@@ -309,7 +309,7 @@ class LogManager:
         location = self._registry.location(partition)
         self._deletions.add([self._remove_and_rename(partition, DELETE_SUFFIX)], location.config.file_delete_delay_ms)
         if location.recovery_point:  # its row must not outlive the directory that explains it; see `stale_offsets`
-            self._checkpointer.write_soon()
+            self.loader.after_metadata_flush(self._checkpointer.write_soon)  # until then, a crash restores the log
 
     def _remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
         self._moves.forget(partition)
