@@ -7,7 +7,7 @@ import zlib
 
 import pytest
 
-from ottla.client import sync
+from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.mirror import copier, lane
 from ottla.mirror.model import MirrorError, wall_ms
@@ -303,6 +303,15 @@ def test_records_that_the_target_has_lost_are_not_skipped(orders):
     orders.copy()
     replace_segment(orders.target, empty_batch(0, 2, 0))  # as recovery leaves it
     assert_stopped(orders, "the target has lost records", [])
+
+
+def test_a_tombstone_that_the_target_has_lost_is_not_taken_for_a_compacted_one(pair):
+    pair.source.create_topic("orders", 1, configs=COMPACTED)
+    with sync.Producer(pair.source.address, settings=ProducerSettings(enable_idempotence=False)) as producer:
+        producer.send("orders", None, key="a")
+    pair.copy()
+    replace_segment(pair.target, empty_batch(0, 0, 0))
+    assert_stopped(pair, "the target has lost records", [])
 
 
 def test_a_first_copy_that_wrote_only_fillers_continues(orders):

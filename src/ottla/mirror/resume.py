@@ -125,17 +125,16 @@ def _judge(
     original = _batch(read)
     if original is None or original.base_offset >= point.end:  # the source has no batch there
         return point if pair.is_compacted or copy is None or not copy.count else DIVERGED
-    is_filler = copy is not None and not copy.count and not copy.has_producer_id and original.count > 0
-    if is_filler and not (pair.is_compacted and _may_be_emptied(original)):
+    if copy is not None and _is_filler(copy) and original.count:
         return Stop(f"the target has lost records before offset {point.end}, see its log; {COPY_AGAIN}")
     if copy is not None and not _is_same(copy, original, may_be_compacted=pair.is_compacted):
         return DIVERGED
     return point._replace(epoch=original.partition_leader_epoch)
 
 
-def _may_be_emptied(batch: RecordBatch) -> bool:
-    """Whether compaction can remove all records of a batch that nothing follows."""
-    return all(one.value is None or one.key is None for one in batch.decode())
+def _is_filler(batch: RecordBatch) -> bool:
+    """A batch that compaction has emptied keeps its timestamp. If it had none, stopping is the safe choice."""
+    return not batch.count and not batch.has_producer_id and batch.max_timestamp < 0
 
 
 def _is_leading_filler(batch: RecordBatch) -> bool:
