@@ -284,6 +284,28 @@ async def test_an_interrupted_creation_is_not_reported_as_the_loss_of_a_deleted_
 
 
 @simulated()
+async def test_recreating_a_topic_on_a_full_disk_frees_its_space_and_reports_no_loss(world, client):
+    topic = await client.create("t", 1, {})
+    await client.check_writes(topic.partitions)
+    await asyncio.sleep(2 * MINUTE)
+    world.device.capacity_bytes = 0
+    await client.delete(topic)
+    await asyncio.sleep(2 * MINUTE)
+    assert not [path for path in world.machine.disk.contents() if "/t-0" in path]
+    world.device.capacity_bytes, world.device.max_open_files = None, 0
+    creation = asyncio.create_task(client.create("t", 1, {}))
+    await asyncio.sleep(1)
+    world.machine.kill()
+    creation.cancel()
+    world.device.heal()
+    await world.machine.start()
+    assert world.machine.process.server.broker.find_topic("t") is not None
+    assert not problems(world)
+    await asyncio.sleep(2 * MINUTE)
+    assert not [name for name in world.machine.disk.list("/data") if name.endswith("-delete")]
+
+
+@simulated()
 async def test_a_deletion_that_a_power_cut_undoes_keeps_the_log_start_offset(world, client):
     topic = await client.create("t", 1, {})
     await client.check_writes(topic.partitions * 3)

@@ -243,11 +243,13 @@ class LogMaintenance:
         self._logs.after_metadata_flush(partial(self._delete_files, self._deletions.take_due()))
 
     def _delete_files(self, paths: list[str]) -> None:
-        work = partial(remove_all, self._context.filesystem, paths)
-        self._background.submit(work, partial(self._on_deleted, paths))
+        needed = self._registry.find_needed(paths)
+        work = partial(remove_all, self._context.filesystem, paths, kept=set(needed))
+        self._background.submit(work, partial(self._on_deleted, paths, needed))
 
-    def _on_deleted(self, paths: list[str], error: BaseException | None) -> None:
+    def _on_deleted(self, paths: list[str], emptied: list[str], error: BaseException | None) -> None:
         if error is None:
+            self._deletions.add(emptied, int(RETRY_SECONDS * 1000))
             self._context.health.resolve("deletion", "files")
         else:
             self._context.health.report(Problem("deletion", "files", f"cannot delete obsolete files: {error}"), _log)

@@ -7,10 +7,12 @@ readable anyway; the delay is for external tools.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Collection, Sequence
 from itertools import count
 
 from ottla.clock import Clock
+from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 
 
@@ -49,15 +51,17 @@ class DeletionQueue:
         return due
 
 
-def remove_all(filesystem: FileSystem, paths: Sequence[str]) -> None:
-    """Delete files and directories, ignoring missing ones. Raises `OSError`."""
+def remove_all(filesystem: FileSystem, paths: Sequence[str], *, kept: Collection[str] = ()) -> None:
+    """Delete files and directories, ignoring missing ones. Those in `kept` are only emptied. Raises `OSError`."""
     errors: list[OSError] = []
     for path in paths:
         try:
-            if filesystem.is_directory(path):
-                filesystem.remove_tree(path)
-            else:
+            if not filesystem.is_directory(path):
                 filesystem.remove(path)
+            elif path in kept and not os.path.islink(path):  # only `remove_tree` checks that a target is unused
+                remove_all(filesystem, [f"{path}/{name}" for name in filesystem.list(path) if is_log_file(name)])
+            else:
+                filesystem.remove_tree(path)
         except OSError as error:  # one undeletable path must not keep the others
             errors.append(error)
     if errors:

@@ -345,6 +345,10 @@ class LogDirectory:
         write_offsets(self._filesystem, self._file(name), offsets)
         self._checkpointed[name] = offsets
 
+    def has_stale_offsets(self, has_log: Callable[[TopicPartition], bool]) -> bool:
+        """True if the recovery points on disk may still list a log that was removed."""
+        return any(offset and not has_log(one) for one, offset in self._checkpointed.get(RECOVERY_POINTS, {}).items())
+
     def drop_stale_offsets(self, partition: TopicPartition, has_log: Callable[[TopicPartition], bool]) -> None:
         """Before a log is created, durably remove an earlier log of that name from the checkpoints. Raises `OSError`.
 

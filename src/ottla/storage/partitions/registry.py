@@ -249,6 +249,12 @@ class PartitionRegistry:
                 if stale:  # one call drops all of them
                     self._try_drop_offsets(directory, stale[0])
 
+    def find_needed(self, paths: Sequence[str]) -> list[str]:
+        """Return the `-delete` directories among `paths` that may have to explain a row of a checkpoint."""
+        deleted = [path for path in paths if path.endswith(DELETE_SUFFIX)]
+        stale = {one.path for one in self.directories if deleted and one.has_stale_offsets(self._has_log)}
+        return [path for path in deleted if path.rpartition("/")[0] in stale]
+
     def _has_log(self, partition: TopicPartition) -> bool:
         return partition in self._by_partition and self._by_partition[partition].is_created
 

@@ -4,13 +4,14 @@ Checkpoints have no topic ids, but three facts narrow it down:
 
 * A clean shutdown rewrites the checkpoints, so they list no deleted topic.
 * A deleted topic's rows are removed before the directory of its successor is created.
-* A recovery point is never above the end of its log, which the renamed directory still shows.
+* A recovery point is never above the end of its log, which the renamed directory still shows. If the row cannot
+  be removed in time, as on a full disk, the directory is only emptied, and then explains any row.
 """
 
 from __future__ import annotations
 
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
-from ottla.storage.fs.file_names import file_offsets
+from ottla.storage.fs.file_names import file_offsets, is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, format_offset
 from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
@@ -37,7 +38,9 @@ class RemovedLogs:
         return any(end is None or recovery_point <= end for end in ends)
 
     def _end_of(self, path: str) -> int | None:
-        return end_of_log(self._filesystem, path) if self._filesystem.is_directory(path) else 0
+        if not self._filesystem.is_directory(path):
+            return 0
+        return end_of_log(self._filesystem, path) if any(map(is_log_file, self._filesystem.list(path))) else None
 
 
 def end_of_log(filesystem: FileSystem, path: str) -> int | None:
