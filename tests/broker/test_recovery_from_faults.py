@@ -306,6 +306,22 @@ async def test_recreating_a_topic_on_a_full_disk_frees_its_space_and_reports_no_
 
 
 @simulated()
+async def test_a_failed_checkpoint_does_not_pass_a_deleted_topics_offsets_to_its_successor(world, client):
+    topic = await client.create("t", 1, {})
+    await client.check_writes(topic.partitions * 5)
+    await asyncio.sleep(2 * MINUTE)
+    world.machine.disk.sync_fails = lambda path: "offset-checkpoint" in path
+    await client.delete(topic)
+    (partition,) = (await client.create("t", 1, {})).partitions
+    await asyncio.sleep(2.5)
+    world.machine.disk.sync_fails = None
+    await client.must(client.append, partition)
+    world.machine.kill()
+    await world.machine.start()
+    assert (await client.list_offset(partition, -1), problems(world)) == (1, "")
+
+
+@simulated()
 async def test_a_deletion_that_a_power_cut_undoes_keeps_the_log_start_offset(world, client):
     topic = await client.create("t", 1, {})
     await client.check_writes(topic.partitions * 3)

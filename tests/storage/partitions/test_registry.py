@@ -13,7 +13,7 @@ from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicO
 from ottla.health import Health
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS
+from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.tools.completeness import find_missing
@@ -94,6 +94,7 @@ def leave_deleted_log(tmp_path, *, end, recovery_point, name="topic", suffix=DEL
     directory = LogDirectory(LocalFileSystem(), str(tmp_path / "two"))
     path = Path(directory.discarded_path(TopicPartition(name, 0), b"\x07" * 16, suffix))
     path.mkdir(parents=True)
+    (path / "partition.metadata").write_text(format_partition_metadata(b"\x07" * 16))
     (path / f"{0:020d}.log").write_bytes(b"".join(writable_batch(b"v", base_offset=one) for one in range(end)))
     directory.write_checkpoint(RECOVERY_POINTS, {TopicPartition(name, 0): recovery_point})
     return path
@@ -118,6 +119,13 @@ def test_a_removed_log_explains_only_the_offsets_that_it_has(tmp_path, name, suf
     found = list(find_missing(LocalFileSystem(), str(tmp_path / "two"), None))
     assert any("partition directory is missing" in finding.problem for finding in found) is is_lost
     assert reports_loss(open_places(tmp_path), name) is is_lost
+
+
+@pytest.mark.parametrize("suffix", [DELETE_SUFFIX, STRAY_SUFFIX])
+def test_only_an_emptied_delete_directory_explains_any_offset(tmp_path, suffix):
+    for path in leave_deleted_log(tmp_path, end=3, recovery_point=9, suffix=suffix).iterdir():
+        path.unlink()
+    assert reports_loss(open_places(tmp_path)) is (suffix == STRAY_SUFFIX)
 
 
 @pytest.mark.parametrize(

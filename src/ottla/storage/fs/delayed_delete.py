@@ -59,7 +59,8 @@ def remove_all(filesystem: FileSystem, paths: Sequence[str], *, kept: Collection
             if not filesystem.is_directory(path):
                 filesystem.remove(path)
             elif path in kept and not os.path.islink(path):  # only `remove_tree` checks that a target is unused
-                remove_all(filesystem, [f"{path}/{name}" for name in filesystem.list(path) if is_log_file(name)])
+                names = sorted(filter(is_log_file, filesystem.list(path)), reverse=True)  # the topic id before segments
+                remove_all(filesystem, [f"{path}/{name}" for name in names])
             else:
                 filesystem.remove_tree(path)
         except OSError as error:  # one undeletable path must not keep the others

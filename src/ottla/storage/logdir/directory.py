@@ -341,7 +341,8 @@ class LogDirectory:
                 self._write_checkpoint(name, offsets)
 
     def _write_checkpoint(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
-        self._checkpointed[name] = {**self._checkpointed.get(name, {}), **offsets}  # a failure leaves either version
+        old = {one: offset for one, offset in self._checkpointed.get(name, {}).items() if offset}
+        self._checkpointed[name] = {**offsets, **old}  # a failure leaves either version
         write_offsets(self._filesystem, self._file(name), offsets)
         self._checkpointed[name] = offsets
 

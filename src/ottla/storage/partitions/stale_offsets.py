@@ -11,9 +11,10 @@ Checkpoints have no topic ids, but three facts narrow it down:
 from __future__ import annotations
 
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
-from ottla.storage.fs.file_names import file_offsets, is_log_file
+from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, format_offset
+from ottla.storage.logdir.checkpoint_files import PARTITION_METADATA
 from ottla.storage.logdir.directory import DELETE_SUFFIX, STRAY_SUFFIX, LogDirectory
 from ottla.storage.partitions.future_log import valid_prefix
 
@@ -40,7 +41,8 @@ class RemovedLogs:
     def _end_of(self, path: str) -> int | None:
         if not self._filesystem.is_directory(path):
             return 0
-        return end_of_log(self._filesystem, path) if any(map(is_log_file, self._filesystem.list(path))) else None
+        is_emptied = path.endswith(DELETE_SUFFIX) and not self._filesystem.exists(f"{path}/{PARTITION_METADATA}")
+        return None if is_emptied else end_of_log(self._filesystem, path)
 
 
 def end_of_log(filesystem: FileSystem, path: str) -> int | None:
