@@ -15,6 +15,7 @@ from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
 from tests.simulation.loop import DAY, HOUR, MINUTE
+from tests.simulation.mirror import MARK, SEALED, Copier
 from tests.simulation.model import Topic, Transaction
 from tests.simulation.scripted import simulated
 
@@ -319,6 +320,16 @@ async def test_a_failed_checkpoint_does_not_pass_a_deleted_topics_offsets_to_its
     world.machine.kill()
     await world.machine.start()
     assert (await client.list_offset(partition, -1), problems(world)) == (1, "")
+
+
+@simulated()
+async def test_a_retry_does_not_learn_of_a_mirror_change_that_failed_to_sync(world, client):
+    (partition,) = (await client.create("t", 1, {"ottla.mirror": MARK.format()})).partitions
+    copier = Copier(world, "copier", None, partition)
+    world.machine.disk.sync_fails = lambda path: path == f"/data/__cluster_metadata-0/{0:020}.log"
+    for _ in range(2):
+        with pytest.raises(KafkaStorageError):
+            await copier.change_mark(MARK, SEALED)
 
 
 @simulated()

@@ -22,6 +22,7 @@ from ottla.engine import Pending, Ticket
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidRequest,
+    InvalidUpdateVersion,
     KafkaError,
     TopicAuthorizationFailed,
     UnknownTopicId,
@@ -106,7 +107,11 @@ def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[No
         log_change(entry, context.principal, context.peer.host)
     if mirror.topics:
         changes = [MirrorChange(TopicId(t.topic_id), t.expected_mark, t.mark, t.partitions) for t in mirror.topics]
-        names = yield from durably(metadata.change_mirrors(changes))
+        try:
+            names = yield from durably(metadata.change_mirrors(changes))
+        except InvalidUpdateVersion:  # a retry takes this for its earlier success, which a crash must not undo
+            yield from durably(metadata.change_mirrors([]))
+            raise
         for name, change in zip(names, changes, strict=True):
             action = "mirror promoted" if change.mark is None else "mirror changed"
             log_change(AuditEntry(action, {"topic": name, "mark": change.mark}), context.principal, context.peer.host)
