@@ -88,10 +88,15 @@ class LogFormats:
         return () if self._jafka is None else (self._jafka,)
 
     def in_use(self) -> Sequence[LogFormat]:
-        """Return the formats that are loaded or that a partition uses. The first call looks for their files."""
+        """Return the formats that are loaded or that a partition uses."""
         locations = self._loader.registry.by_partition.values()
-        is_used = any(one.config.is_jafka for one in locations) or (not self._is_searched and self._has_jafka_files())
-        formats = (self.jafka,) if is_used else self.loaded()
+        return (self.jafka,) if any(location.config.is_jafka for location in locations) else self.loaded()
+
+    def with_files(self) -> Sequence[LogFormat]:
+        """Like `in_use`, but the first call also looks for mirrors that an earlier run has left."""
+        formats = self.in_use()
+        if not formats and not self._is_searched and self._has_jafka_files():
+            formats = (self.jafka,)
         self._is_searched = True
         return formats
 

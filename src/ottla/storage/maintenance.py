@@ -192,7 +192,7 @@ class LogMaintenance:
 
             self._retention = RetentionManager(self, self._context, self._background, self._deletions)
         self._retention.apply_retention()
-        for log_format in self._formats.in_use():
+        for log_format in self._formats.with_files():
             log_format.apply_retention()
 
     def _roll_without_timestamps(self) -> None:
