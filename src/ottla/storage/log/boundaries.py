@@ -54,12 +54,24 @@ def _find_transactional_batch(segments: Sequence[Segment], producer_id: int, off
     """Return the base offset of a producer's first transactional data batch from `offset` on."""
     for segment in segments:
         if segment.next_offset > offset:
-            for span in segment.batches_from(segment.position_of(offset) if offset > segment.base_offset else 0):
+            for span in segment.batches_from(segment.position_from(offset)):
                 if span.magic >= CURRENT_MAGIC:
                     batch = RecordBatch(segment.file.get().pread(HEADER_BYTES, span.position))
                     if batch.producer_id == producer_id and batch.is_transactional and not batch.is_control:
                         return span.base_offset
     return None
+
+
+def find_lost_marker(filesystem: FileSystem, directory: str, producers: ProducerStates, following: int) -> str | None:
+    """Describe a transaction that is open in `producers` and ended in the gap before a segment, if any."""
+    begun = producers.open_transactions
+    ended = ended_before(filesystem, directory, following, begun)
+    if not ended:
+        return None
+    return (
+        f"records before segment {following} are missing, including the marker of the transaction of "
+        f"producer {ended[0]} from offset {begun[ended[0]]}"
+    )
 
 
 def ended_before(filesystem: FileSystem, directory: str, offset: int, first_offsets: Mapping[int, int]) -> list[int]:

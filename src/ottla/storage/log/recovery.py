@@ -34,7 +34,7 @@ from ottla.storage.flush.failure_marker import MARK, mark_failed_flush, rewrite_
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem, is_out_of_space
-from ottla.storage.log.boundaries import ended_before, ends_early, skip_deleted_batches, snapshot_path
+from ottla.storage.log.boundaries import ends_early, find_lost_marker, skip_deleted_batches, snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import (
     CORRUPT_MARKER,
@@ -458,7 +458,7 @@ class _Loader:
     def _replay(self, producers: ProducerStates, segment: Segment, from_offset: int, indexed: Segment | None) -> None:
         """Replay a valid segment into producer state. `indexed` receives the aborted transactions."""
         file = segment.file.get()
-        for span in segment.batches_from(segment.position_of(from_offset) if from_offset > segment.base_offset else 0):
+        for span in segment.batches_from(segment.position_from(from_offset)):
             if span.magic >= CURRENT_MAGIC:
                 batch = RecordBatch(file.pread(span.size_bytes, span.position))
                 if batch.has_producer_id and not batch.is_crc_valid():  # it could turn an abort into a commit
@@ -509,16 +509,17 @@ class _Loader:
         write_file_again(self._context.filesystem, f"{self._directory}/{PARTITION_METADATA}")
         for segment in self._segments[self._first_from(max(durable_offset, resume.base_offset if resume else 0)) :]:
             if segment.next_offset > durable_offset:
-                start = segment.position_of(durable_offset) if durable_offset > segment.base_offset else 0
+                start = segment.position_from(durable_offset)
                 if resume is not None and resume.base_offset == segment.base_offset:
                     start = max(start, resume.prefix.size_bytes)
                 write_again(segment.file.get(), start, segment.size_bytes)
 
     def _check_gap(self, segment: Segment, later: list[Segment], point: LoadPoint) -> None:
         """Keep `later` segments from building on lost metadata, or deciding a transaction whose marker was lost."""
-        if point.ends_at_gap and later[0].base_offset > point.log_start_offset:
+        following = later[0].base_offset
+        if point.ends_at_gap and following > point.log_start_offset:
             self._truncate(segment, later)
-        elif problem := self._find_lost_marker(self._producers, later[0].base_offset):
+        elif problem := find_lost_marker(self._context.filesystem, self._directory, self._producers, following):
             if not self._tail.explains_loss_from(segment.next_offset):
                 raise self._tail.corrupt(problem)
             self._truncate(segment, later)
@@ -541,18 +542,11 @@ class _Loader:
                     self._load_producers(producers, slot)
                     self._replay(producers, segment, segment.base_offset, None)
                     self._skip_deleted_batches(producers, slot + 1, segment.next_offset)
-                    if problem := self._find_lost_marker(producers, segment.next_offset):
+                    problem = find_lost_marker(
+                        self._context.filesystem, self._directory, producers, segment.next_offset
+                    )
+                    if problem is not None:
                         raise self._tail.corrupt(problem)
-
-    def _find_lost_marker(self, producers: ProducerStates, following: int) -> str | None:
-        """Describe a transaction that is open in `producers` and ended in the gap before a segment, if any."""
-        begun = producers.open_transactions
-        for producer_id in ended_before(self._context.filesystem, self._directory, following, begun):
-            return (
-                f"records before segment {following} are missing, including the marker of the transaction of "
-                f"producer {producer_id} from offset {begun[producer_id]}"
-            )
-        return None
 
     def _truncate(self, segment: Segment, later: list[Segment]) -> None:
         """Remove the invalid rest of a segment and the `later` ones. Raises `CorruptLog` unless that is a torn tail."""

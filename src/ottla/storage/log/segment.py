@@ -529,6 +529,10 @@ class Segment:
         span = self.locate(offset)
         return self.size_bytes if span is None else span.position
 
+    def position_from(self, offset: int) -> int:
+        """Like `position_of`, but loads no index for an offset at or below the segment's start."""
+        return self.position_of(offset) if offset > self.base_offset else 0
+
     def read(self, offset: int, limit: ReadLimit) -> SegmentSlice | None:
         """Return the byte range from the batch that contains `offset`, or None past the last batch.
 
