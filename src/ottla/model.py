@@ -48,6 +48,9 @@ class TopicPartition(NamedTuple):
         return f"{self.topic}-{self.partition}"
 
 
+METADATA_PARTITION: Final = TopicPartition(METADATA_TOPIC, 0)
+
+
 class ProducerIdentity(NamedTuple):
     """A producer id and its epoch."""
 

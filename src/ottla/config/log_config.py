@@ -55,6 +55,10 @@ class LogConfig(NamedTuple):
         return self.ottla_format == JAFKA_FORMAT
 
     @property
+    def max_segment_bytes(self) -> int:
+        return self.internal_segment_bytes or self.segment_bytes
+
+    @property
     def is_compacted(self) -> bool:
         """Whether the cleanup policy includes compaction."""
         return "compact" in self.cleanup_policy

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.state import MetadataState
 from ottla.engines.local import assigned_partitions
 from ottla.errors import KafkaError
+from ottla.model import METADATA_PARTITION
 from ottla.protocol.primitives import DecodeError
+from ottla.records.batch import RecordBatch
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.kraft.log import METADATA_PARTITION
 from ottla.storage.kraft.segments import MetadataSegments
 from ottla.storage.kraft.snapshots import check_batches, parse_snapshot_name
 from ottla.storage.logdir.directory import DirectoryError, LogDirectory
@@ -43,6 +46,11 @@ def _replay(filesystem: FileSystem, path: str, state: MetadataState) -> None:
     batches = [] if snapshot is None else check_batches(filesystem.read(f"{path}/{snapshot.file_name}"), path)
     for chunk in MetadataSegments(filesystem, path).read(0 if snapshot is None else snapshot.end_offset, None):
         batches += chunk
+    replay_batches(state, batches)
+
+
+def replay_batches(state: MetadataState, batches: Iterable[RecordBatch]) -> None:
+    """Raises `KafkaError`, `MetadataRefused`, `DecodeError`."""
     for batch in batches:
         if not batch.is_control:
             for record in batch.records():

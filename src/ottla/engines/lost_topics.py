@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.state import MetadataState
+from ottla.engines.expected_logs import replay_batches
 from ottla.errors import KafkaError
 from ottla.model import METADATA_TOPIC, ZERO_TOPIC_ID
 from ottla.protocol.primitives import DecodeError
@@ -25,7 +26,11 @@ def find_lost_topics(filesystem: FileSystem, path: str, plan: MetadataRepair) ->
         state = _replay_kept(filesystem, plan)
     except (KafkaError, MetadataRefused, DecodeError) as error:
         yield Finding(plan.path, f"the lost topics cannot be listed: {error}")
-        return
+    else:
+        yield from _logs_without_topic(filesystem, path, state)
+
+
+def _logs_without_topic(filesystem: FileSystem, path: str, state: MetadataState) -> Iterator[Finding]:
     directory = LogDirectory(filesystem, path)
     for partition in sorted(directory.partitions()):
         topic, log_path = state.topic(partition.topic), directory.partition_path(partition)
@@ -48,14 +53,13 @@ def find_outdated(filesystem: FileSystem, path: str) -> Iterator[Finding]:
     plan = plan_metadata_repair(filesystem, log_path)
     if plan.cause is None:
         with suppress(KafkaError, MetadataRefused, DecodeError):  # startup reports it
-            if MetadataProgress(plan.end_offset, _replay_kept(filesystem, plan).next_producer_id).is_behind(known):
+            state = _replay_kept(filesystem, plan)
+            if MetadataProgress(plan.end_offset, state.next_producer_id).is_behind(known):
                 yield Finding(log_path, "is an older copy than the rest of the directory")
-                yield from find_lost_topics(filesystem, path, plan)
+                yield from _logs_without_topic(filesystem, path, state)
 
 
 def _replay_kept(filesystem: FileSystem, plan: MetadataRepair) -> MetadataState:
     state = MetadataState("", -1)
-    for batch in plan.kept_batches(filesystem):
-        for record in () if batch.is_control else batch.records():
-            state.replay(record.value or b"")
+    replay_batches(state, plan.kept_batches(filesystem))
     return state

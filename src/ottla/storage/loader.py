@@ -18,7 +18,7 @@ from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem
 from ottla.model import (
-    METADATA_TOPIC,
+    METADATA_PARTITION,
     METADATA_TOPIC_ID,
     TopicPartition,
 )
@@ -47,7 +47,6 @@ MANY_LOGS = 256  # not `Final`, which compilation would inline: the simulation l
 """Up to this many logs per directory are synced individually: syncing the volume also waits for other programs."""
 DEFERRED_BYTES: Final = 256 * 1024
 """The most data that a deferred recovery validates, since it runs on the event loop."""
-_METADATA: Final = TopicPartition(METADATA_TOPIC, 0)
 
 
 class LogLoader:
@@ -224,7 +223,7 @@ class LogLoader:
 
         No checkpoint lists it, so recovery validates all of it. If it ends before `log_start_offset`, it is reset.
         """
-        partition = _METADATA
+        partition = METADATA_PARTITION
         path = directory.partition_path(partition)
         point = LoadPoint(
             directory.was_clean, 0, log_start_offset, is_cached=not directory.may_have_holes, ends_at_gap=True
@@ -271,14 +270,14 @@ class LogLoader:
 
     def _unsynced_metadata(self) -> PartitionLog | None:
         """Return the metadata log if it needs a flush. Raises `KafkaStorageError` if it has failed."""
-        metadata = self.opened.get(_METADATA)
+        metadata = self.opened.get(METADATA_PARTITION)
         if metadata is not None and metadata.failure is not None:
             raise metadata.failure.with_traceback(None)
         return metadata if metadata is not None and metadata.has_unflushed else None
 
     def after_metadata_flush(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the metadata written so far is durable: maybe at once, or never if the log fails."""
-        metadata = self.opened.get(_METADATA)
+        metadata = self.opened.get(METADATA_PARTITION)
         if metadata is None:
             callback()
         else:

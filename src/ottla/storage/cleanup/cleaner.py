@@ -267,7 +267,7 @@ class Cleaner:
     def _delete_delay_ms(self, log: PartitionLog) -> int:
         """Keep replaced segments only if the next ones still fit: a pass that fills the disk would start over."""
         config = log.config
-        group_bytes = min(config.internal_segment_bytes or config.segment_bytes, log.size_bytes)
+        group_bytes = min(config.max_segment_bytes, log.size_bytes)
         _, free_bytes = self._context.filesystem.volume_bytes(log.directory)
         return 0 if 0 <= free_bytes < 2 * group_bytes else config.file_delete_delay_ms
 

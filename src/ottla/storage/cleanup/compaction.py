@@ -165,7 +165,7 @@ class Compaction:
         """Group adjacent segments whose bytes, index entries and offsets fit into one."""
         group: list[Source] = []
         size_bytes = index_bytes = 0
-        limit_bytes = self._config.internal_segment_bytes or self._config.segment_bytes
+        limit_bytes = self._config.max_segment_bytes
         for source in sources:
             source_index_bytes = self._index_bytes(source)
             if group and (

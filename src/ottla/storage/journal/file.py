@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final
 
-from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
+from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.random_ids import random_uuid
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
@@ -75,7 +75,7 @@ def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LogDirectory
     Kafka and every release of Ottla raise it at startup, before they modify a partition.
     """
     for directory in directories:
-        path = f"{directory.partition_path(TopicPartition(METADATA_TOPIC, 0))}/{quorum_state.FILE_NAME}"
+        path = f"{directory.partition_path(METADATA_PARTITION)}/{quorum_state.FILE_NAME}"
         with suppress(quorum_state.CorruptQuorumState):  # no broker starts on it
             if (state := quorum_state.read_quorum_state(filesystem, path)) is not None:
                 return state.leader_epoch

@@ -28,7 +28,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem
-from ottla.model import METADATA_TOPIC, AppendOrigin, TopicPartition
+from ottla.model import METADATA_PARTITION, METADATA_TOPIC, AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder
 from ottla.records.control import ControlType, kraft_control_batch
@@ -50,7 +50,6 @@ from ottla.storage.manager import LogManager
 _log = logging.getLogger(__name__)
 
 METADATA_SHARD: Final = Shard(METADATA_TOPIC, 0)
-METADATA_PARTITION: Final = TopicPartition(METADATA_TOPIC, 0)
 RESERVE_BYTES: Final = 64 * 1024
 """Enough for a few hundred topic deletions."""
 

@@ -51,10 +51,15 @@ def clear_marker(filesystem: FileSystem, directory: str) -> None:
     filesystem.sync_directory(directory)
 
 
+def removed_path(filesystem: FileSystem, stem: str) -> str:
+    """Return an unused path for saved bytes."""
+    names = (f"{stem}{f'-{attempt}' if attempt else ''}{REMOVED_SUFFIX}" for attempt in count())
+    return next(name for name in names if not filesystem.exists(name))
+
+
 def save_removed(filesystem: FileSystem, path: str, source: File, position: int, end: int) -> str:
     """Durably copy a range of the segment at `path` to a new file beside it, and return its path. Raises `OSError`."""
-    names = (f"{path}.{position}{f'-{attempt}' if attempt else ''}{REMOVED_SUFFIX}" for attempt in count())
-    target = next(name for name in names if not filesystem.exists(name))
+    target = removed_path(filesystem, f"{path}.{position}")
     copy = filesystem.open(target, create=True)
     try:
         copy_range(source, copy, position, end)

@@ -20,7 +20,7 @@ class RollLimits:
 
     def __init__(self, active: Segment, config: LogConfig) -> None:
         self._active = active
-        self.max_bytes: int = config.internal_segment_bytes or config.segment_bytes
+        self.max_bytes: int = config.max_segment_bytes
         self._max_offset = active.base_offset + MAX_RELATIVE_OFFSET
         self._max_timestamp_ms = _NEVER_MS
         if active.size_bytes:

@@ -283,7 +283,7 @@ class Segment:
         file = self.file.get()
         if config.preallocate:
             try:
-                file.preallocate(config.internal_segment_bytes or config.segment_bytes)
+                file.preallocate(config.max_segment_bytes)
             except OSError:
                 self.file.retire()
                 self._filesystem.remove(self.file.path)

@@ -7,10 +7,9 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from ottla.engine import StateRecord
-from ottla.model import TopicId, TopicPartition
+from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.records.control import ControlType
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.storage.kraft.log import METADATA_PARTITION
 from ottla.storage.kraft.snapshots import ControlBodies, MetadataSnapshots, SnapshotId
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.checkpoint_files import (

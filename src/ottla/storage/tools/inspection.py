@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ottla.model import METADATA_TOPIC, TopicPartition, format_uuid
+from ottla.model import METADATA_PARTITION, TopicPartition, format_uuid
 from ottla.storage.fs.file_names import is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX
@@ -29,7 +29,7 @@ def partition_directories(filesystem: FileSystem, directory: str) -> list[str]:
     """Return the paths of all partitions by topic and number, the metadata log's too. Raises `DirectoryError`."""
     found = LogDirectory(filesystem, directory)
     partitions = found.partitions()
-    metadata = TopicPartition(METADATA_TOPIC, 0)
+    metadata = METADATA_PARTITION
     if filesystem.exists(found.partition_path(metadata)):
         partitions.append(metadata)
     return [found.partition_path(partition) for partition in sorted(partitions)]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
-from itertools import count
 from typing import NamedTuple
 
 from ottla.errors import KafkaStorageError
@@ -18,7 +17,7 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.kraft.recovery_point import read_durable_offset
 from ottla.storage.kraft.segments import CUT_MARKER, MetadataSegments, continues, describe_offsets
 from ottla.storage.kraft.snapshots import SnapshotId, parse_snapshot_name, read_snapshot
-from ottla.storage.log.corruption import REMOVED_SUFFIX
+from ottla.storage.log.corruption import removed_path
 from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN
@@ -192,8 +191,7 @@ def _plan_cut(filesystem: FileSystem, plan: MetadataRepair, segments: MetadataSe
 
 
 def _set_aside(filesystem: FileSystem, finding: Finding) -> Finding:
-    names = (f"{finding.path}{f'-{attempt}' if attempt else ''}{REMOVED_SUFFIX}" for attempt in count())
-    target = next(name for name in names if not filesystem.exists(name))
+    target = removed_path(filesystem, finding.path)
     filesystem.rename(finding.path, target)
     for suffix in (OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX) if finding.path.endswith(LOG_SUFFIX) else ():
         filesystem.remove(finding.path.removesuffix(LOG_SUFFIX) + suffix)
