@@ -266,6 +266,18 @@ async def test_background_jobs_spare_a_log_whose_topic_is_missing_from_restored_
     assert len(await client.read_all(partition)) == 10
 
 
+async def restart_during_creation(world, client, name):
+    """Kill the broker when a new topic is in the metadata but has no directory yet."""
+    world.device.max_open_files = 0
+    creation = asyncio.create_task(client.create(name, 1, {}))
+    await asyncio.sleep(1)
+    world.machine.kill()
+    creation.cancel()
+    world.device.heal()
+    await world.machine.start()
+    assert world.machine.process.server.broker.find_topic(name) is not None
+
+
 @simulated()
 async def test_an_interrupted_creation_is_not_reported_as_the_loss_of_a_deleted_topic(world, client):
     topic = await client.create("t", 1, {"file.delete.delay.ms": 1_000})
@@ -273,14 +285,7 @@ async def test_an_interrupted_creation_is_not_reported_as_the_loss_of_a_deleted_
     await asyncio.sleep(2 * MINUTE)
     await client.delete(topic)
     await asyncio.sleep(5)
-    world.device.max_open_files = 0
-    creation = asyncio.create_task(client.create("t", 1, {}))
-    await asyncio.sleep(1)
-    world.machine.kill()
-    creation.cancel()
-    world.device.heal()
-    await world.machine.start()
-    assert world.machine.process.server.broker.find_topic("t") is not None
+    await restart_during_creation(world, client, "t")
     assert not problems(world)
 
 
@@ -293,14 +298,8 @@ async def test_recreating_a_topic_on_a_full_disk_frees_its_space_and_reports_no_
     await client.delete(topic)
     await asyncio.sleep(2 * MINUTE)
     assert not [path for path in world.machine.disk.contents() if "/t-0" in path]
-    world.device.capacity_bytes, world.device.max_open_files = None, 0
-    creation = asyncio.create_task(client.create("t", 1, {}))
-    await asyncio.sleep(1)
-    world.machine.kill()
-    creation.cancel()
-    world.device.heal()
-    await world.machine.start()
-    assert world.machine.process.server.broker.find_topic("t") is not None
+    world.device.capacity_bytes = None
+    await restart_during_creation(world, client, "t")
     assert not problems(world)
     await asyncio.sleep(2 * MINUTE)
     assert not [name for name in world.machine.disk.list("/data") if name.endswith("-delete")]

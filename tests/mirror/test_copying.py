@@ -110,16 +110,21 @@ def test_the_target_compacts_its_copy_and_the_copier_continues(pair):
     assert values(pair.target)[-1] == b"4"
 
 
+def roll_and_compact(broker, end_offset):
+    """Leave an empty active segment, and let the tombstones before it expire."""
+    broker.stop()
+    (broker.directory / "orders-0" / f"{end_offset:020}.log").touch()
+    broker.restart()
+    for _ in range(3):
+        broker.advance(60)
+
+
 def test_the_copy_reaches_the_end_when_compaction_has_removed_the_last_batches(pair):
     configs = COMPACTED | {"delete.retention.ms": 1000, "max.compaction.lag.ms": 1000}
     pair.source.create_topic("orders", 1, configs=configs)
     pair.source.produce("orders", "1", key="a")
     pair.source.produce("orders", None, key="b")
-    pair.source.stop()
-    (pair.source.directory / "orders-0" / f"{2:020}.log").touch()  # as after a roll
-    pair.source.restart()
-    for _ in range(3):
-        pair.source.advance(60)
+    roll_and_compact(pair.source, 2)
     assert values(pair.source) == [b"1"]
     pair.copy()
     assert bounds(pair.target) == (0, 2)
@@ -133,11 +138,7 @@ def test_the_copier_continues_after_the_target_has_removed_its_last_tombstone(pa
         for key, value in (("a", "1"), ("b", None)):
             producer.send("orders", value, key=key)
     pair.copy()
-    pair.target.stop()
-    (pair.target.directory / "orders-0" / f"{2:020}.log").touch()  # as after a roll
-    pair.target.restart()
-    for _ in range(3):
-        pair.target.advance(60)
+    roll_and_compact(pair.target, 2)
     assert values(pair.target) == [b"1"]
     pair.source.produce("orders", "2", key="c")
     pair.copy("--accept-compaction")
