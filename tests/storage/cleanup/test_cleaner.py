@@ -488,6 +488,20 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
     assert topic.put((b"k", b"still taken")) == 10
 
 
+def test_a_failed_checkpoint_is_reported_and_repeated_without_another_pass():
+    log = SimulatedPartition(cleanup_policy=COMPACT, internal_segment_bytes=170, min_cleanable_dirty_ratio=0.01)
+    log.faults.fails = lambda _, path: CLEAN_OFFSETS in path
+    for _ in range(3):
+        log.append(b"value" * 10, key=b"k")
+    for _ in range(3):
+        log.advance(61)
+        assert log.problems() == {"checkpoint"}
+    log.faults.fails = None
+    log.advance(61)
+    assert log.problems() == set()
+    assert log.disk.read(f"/data/{CLEAN_OFFSETS}") == b"0\n1\nt 0 2\n"
+
+
 def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None:
     files = FailingFileSystem()
     kept = LogHarness(tmp_path, filesystem=files, properties={"log.cleaner.backoff.ms": "1000"})

@@ -82,6 +82,7 @@ class Cleaner:
         "_memory_bytes",
         "_timers",
         "_uncleanable",
+        "_unsaved",
         "is_running",
     )
 
@@ -107,6 +108,8 @@ class Cleaner:
         """When each log whose compaction failed may be tried again."""
         self._leftovers: dict[PartitionLog, None] = {}
         """An ordered set of the logs whose `.cleaned` files could not be deleted."""
+        self._unsaved: dict[LogDirectory, None] = {}
+        """An ordered set of the directories whose checkpoint could not be written."""
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
         self.is_running = False
@@ -127,6 +130,8 @@ class Cleaner:
         if log is not None:
             del self._leftovers[log]
             self._delete_leftovers(log)
+        elif self._unsaved:
+            self._write_checkpoint(next(iter(self._unsaved)))
         else:
             self._compact_next()
 
@@ -231,7 +236,7 @@ class Cleaner:
         if not current.is_stuck:
             current.is_stuck = True
             current.steps, current.compaction.offsets = iter(()), OffsetMap(0)  # the next pass needs the memory
-            self._set_idle(None)
+            self._set_idle()
 
     def _is_deleted(self, current: _Pass) -> bool:
         return self._logs.find_opened(current.partition) is not current.log
@@ -299,7 +304,7 @@ class Cleaner:
                 self._leftovers[log] = None
                 message = f"{log.partition}: cannot delete the output of an aborted compaction: {error}"
                 self._context.health.report(Problem("deletion", log.partition, message), _log)
-            self._set_idle(None)
+            self._set_idle()
 
         self.is_running = True
         work = partial(abort_swap, self._context.filesystem, log.directory)
@@ -318,11 +323,23 @@ class Cleaner:
             current.log.size_bytes,
             self._context.clock.monotonic() - current.began,
         )
-        directory = self._logs.directory_of(partition)
+        self._write_checkpoint(self._logs.directory_of(partition))
+
+    def _write_checkpoint(self, directory: LogDirectory) -> None:
+        path = f"{directory.path}/{CLEANER_OFFSETS}"
+
+        def done(error: BaseException | None) -> None:
+            if error is None:
+                self._context.health.resolve("checkpoint", path)
+            else:
+                self._unsaved[directory] = None
+                self._context.health.report(Problem("checkpoint", path, f"cannot write {path}: {error}"), _log)
+            self._set_idle()
+
+        self.is_running = True
+        self._unsaved.pop(directory, None)
         offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
-        self._background.submit(
-            partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, directory.removals), self._set_idle
-        )
+        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, directory.removals), done)
 
     def _is_stored_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
         try:
@@ -339,10 +356,8 @@ class Cleaner:
         self._uncleanable.pop(partition, None)
         self._context.health.resolve("compaction", partition)
 
-    def _set_idle(self, error: BaseException | None) -> None:
+    def _set_idle(self) -> None:
         self.is_running = False
-        if error is not None:
-            _log.warning("cannot write the cleaner checkpoint; the next pass repeats it: %s", error)
         self._compact_next()
 
     def forget(self, partition: TopicPartition) -> None:
