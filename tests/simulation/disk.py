@@ -108,6 +108,8 @@ class Disk(MemoryFileSystem):
 
     list = _fallible(MemoryFileSystem.list, opens=True)
     remove_tree = _fallible(MemoryFileSystem.remove_tree, opens=True)
+    exists = _fallible(MemoryFileSystem.exists)
+    is_directory = _fallible(MemoryFileSystem.is_directory)
     size = _fallible(MemoryFileSystem.size)
     modified_ms = _fallible(MemoryFileSystem.modified_ms)
     rename = _fallible(MemoryFileSystem.rename)
@@ -134,7 +136,7 @@ class Disk(MemoryFileSystem):
         self.store(self._inode(path), path, data, 0, self._inode(path).rewrite)
 
     def make_directory(self, path):
-        if not self.is_directory(path):
+        if path not in self._directories:
             self.begin("make_directory", path)
             if not self._free_bytes():
                 raise self.device.error(errno.ENOSPC, "make_directory", path)

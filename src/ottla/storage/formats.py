@@ -16,6 +16,7 @@ from ottla.model import (
 )
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import POSITIONS_NAME, file_offsets
+from ottla.storage.fs.files import may_exist
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.segment import LOG_SUFFIX
@@ -102,7 +103,7 @@ class LogFormats:
 
     def _has_jafka_files(self) -> bool:
         return any(
-            self._context.filesystem.exists(f"{location.directory.partition_path(partition)}/{POSITIONS_NAME}")
+            may_exist(self._context.filesystem, f"{location.directory.partition_path(partition)}/{POSITIONS_NAME}")
             for partition, location in self._loader.registry.by_partition.items()
         )
 

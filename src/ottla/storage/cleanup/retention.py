@@ -34,7 +34,7 @@ from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.failure_marker import write_file_again
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_names import file_offsets
-from ottla.storage.fs.files import FileSystem
+from ottla.storage.fs.files import FileSystem, may_exist
 from ottla.storage.log.boundaries import snapshot_path
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -226,7 +226,7 @@ class RetentionManager:
             except FileNotFoundError:
                 continue
             except OSError as error:
-                if self._context.filesystem.exists(target.directory):
+                if may_exist(self._context.filesystem, target.directory):
                     scans.append(_Scan(target, [], [], error))
 
     def _apply_all(self, scans: Sequence[_Scan], error: BaseException | None) -> None:

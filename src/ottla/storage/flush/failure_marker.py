@@ -40,9 +40,11 @@ def mark_failed_flush(filesystem: FileSystem, directory: str, flushed_offset: in
         # A rename needs neither space nor a descriptor. A marker without an offset covers the whole log.
         with suppress(OSError):
             filesystem.rename(f"{directory}/{_DISPENSABLE_FILE}", mark)
-        if not filesystem.exists(mark):
-            _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
-            return False
+        with suppress(OSError):
+            if filesystem.exists(mark):
+                return True
+        _log.error("%s: cannot record the failed flush; reboot before restarting the broker: %s", directory, error)
+        return False
     return True
 
 

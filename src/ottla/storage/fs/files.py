@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import stat
 from collections.abc import Sequence
 from typing import Final, Protocol
 
@@ -35,6 +36,7 @@ _NEW_FILE_MODE: Final = 0o644
 _READ_ONLY_MODE: Final = 0o400
 _NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_NO_SUCH_PATH: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
 
 
 def is_out_of_descriptors(error: BaseException | None) -> bool:
@@ -107,7 +109,8 @@ class FileSystem(Protocol):
 
     def list(self, path: str) -> list[str]: ...
 
-    def exists(self, path: str) -> bool: ...
+    def exists(self, path: str) -> bool:
+        """False only if the path is known to be missing. Unlike `os.path.exists`, raises if it cannot be examined."""
 
     def is_directory(self, path: str) -> bool: ...
 
@@ -289,7 +292,8 @@ class LocalFileSystem:
             return file.read()
 
     def write(self, path: str, data: bytes | bytearray | memoryview) -> None:
-        if os.path.exists(path) and os.stat(path).st_nlink > 1:  # do not overwrite a hard-linked backup
+        found = _stat(path)
+        if found is not None and found.st_nlink > 1:  # do not overwrite a hard-linked backup
             self.replace(path, bytes(data))
             return
         with open(path, "wb") as file:
@@ -310,10 +314,11 @@ class LocalFileSystem:
         return os.listdir(path)
 
     def exists(self, path: str) -> bool:
-        return os.path.exists(path)
+        return _stat(path) is not None
 
     def is_directory(self, path: str) -> bool:
-        return os.path.isdir(path)
+        found = _stat(path)
+        return found is not None and stat.S_ISDIR(found.st_mode)
 
     def size(self, path: str) -> int:
         return os.stat(path).st_size
@@ -385,6 +390,23 @@ class LocalFileSystem:
         except OSError:
             return -1, -1
         return found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize
+
+
+def may_exist(filesystem: FileSystem, path: str) -> bool:
+    """True unless `path` is known to be missing."""
+    try:
+        return filesystem.exists(path)
+    except OSError:
+        return True
+
+
+def _stat(path: str) -> os.stat_result | None:
+    try:
+        return os.stat(path)
+    except OSError as error:
+        if error.errno not in _NO_SUCH_PATH:
+            raise
+        return None
 
 
 def _sync_directory(path: str) -> None:

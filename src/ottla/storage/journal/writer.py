@@ -16,6 +16,7 @@ from typing import Final
 from ottla.health import Problem
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
+from ottla.storage.fs.files import may_exist
 from ottla.storage.journal.file import JournalFile, affordable_bytes, partition_paths, remove_journal, sync_deleted
 from ottla.storage.journal.layout import FILE_NAME, FrameBuilder, encode_key, half_of
 from ottla.storage.log.context import LogContext
@@ -364,7 +365,7 @@ class Journal:
 
     def maintain(self) -> None:
         """Retry what has failed and start a checkpoint. Called periodically."""
-        if self._file is not None and not self._context.filesystem.exists(self._path):
+        if self._file is not None and not may_exist(self._context.filesystem, self._path):
             self._suspend("it was deleted")
             if not self._is_writing and not self.generations[0].segments:
                 self._close_file()

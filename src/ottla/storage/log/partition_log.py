@@ -35,6 +35,7 @@ from ottla.records.validation import ValidatedBatch
 from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
+from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.journal_link import JournalLink
@@ -475,7 +476,7 @@ class PartitionLog:
         try:
             new.create(config)
         except OSError:
-            if context.filesystem.exists(new.file.path):  # further appends to the old segment would overlap it
+            if may_exist(context.filesystem, new.file.path):  # further appends to the old segment would overlap it
                 self.active.is_full = True
             raise
         return new

@@ -48,6 +48,7 @@ JAFKA_SUFFIX: Final = ".jafka"
 JAFKA_CLEAN_SHUTDOWN: Final = ".jafka_cleanshutdown"
 
 NO_BROKER_EPOCH: Final = -1
+_TRASH_PREFIX: Final = ".Trash-"
 _OWN_FILES: Final = (BOOT_ID, f"{METADATA_TOPIC}-0/recovery-point")
 _META_VERSION: Final = 1
 _MAX_NAME_BYTES: Final = 255
@@ -122,17 +123,8 @@ class LogDirectory:
 
     def open(self) -> None:
         """Create the directory if needed, lock it and read its identity. Raises `DirectoryError`."""
-        if self._filesystem.exists(self._file(CLUSTER_CACHE_MARKER)):
-            raise DirectoryError(
-                f"{self.path} is the cache of a cluster broker; set ottla.cluster.database and ottla.cluster.store, or "
-                "choose another directory"
-            )
-        if self._filesystem.exists(self._file(EXPORT_MARKER)):
-            raise DirectoryError(f"{self.path} is an incomplete export; run `ottla cluster export` again to finish it")
-        exists = self._filesystem.exists
-        if exists(self._file(PARTITION_METADATA)) and not exists(self._file(META_PROPERTIES)):
-            raise DirectoryError(f"{self.path} is the directory of one partition; specify its parent")
         try:
+            self._check_is_log_directory()
             self._create()
             self._lock = self._filesystem.lock(self._file(LOCK_FILE))
         except FileExistsError as error:
@@ -149,6 +141,18 @@ class LogDirectory:
         except BaseException:
             self.release()
             raise
+
+    def _check_is_log_directory(self) -> None:
+        exists = self._filesystem.exists
+        if exists(self._file(CLUSTER_CACHE_MARKER)):
+            raise DirectoryError(
+                f"{self.path} is the cache of a cluster broker; set ottla.cluster.database and ottla.cluster.store, or "
+                "choose another directory"
+            )
+        if exists(self._file(EXPORT_MARKER)):
+            raise DirectoryError(f"{self.path} is an incomplete export; run `ottla cluster export` again to finish it")
+        if exists(self._file(PARTITION_METADATA)) and not exists(self._file(META_PROPERTIES)):
+            raise DirectoryError(f"{self.path} is the directory of one partition; specify its parent")
 
     def _create(self) -> None:
         """Create the directory and make its new ancestors durable. `store_claim` syncs its own entry."""
@@ -267,17 +271,23 @@ class LogDirectory:
         """Return the subdirectories that should be partitions. Raises `DirectoryError` for a broken link to one."""
         names = []
         for name in self._filesystem.list(self.path):
-            path = self._file(name)
-            if re.fullmatch(_INACTIVE_DIRECTORY, name):
-                continue
-            if self._filesystem.is_directory(path):
-                if not self._is_system_directory(name):
+            try:
+                if not re.fullmatch(_INACTIVE_DIRECTORY, name) and self._is_subdirectory(name):
                     names.append(name)
-            elif re.fullmatch(_PARTITION_DIRECTORY, name) and not self._filesystem.exists(path):
-                raise DirectoryError(
-                    f"{path} is a broken symbolic link; mount its target, or remove it to restart the partition empty"
-                )
+            except PermissionError:  # harmless for another user's trash, or a link to unrelated files
+                if re.fullmatch(_PARTITION_DIRECTORY, name) and not name.startswith(_TRASH_PREFIX):
+                    raise
         return names
+
+    def _is_subdirectory(self, name: str) -> bool:
+        path = self._file(name)
+        if self._filesystem.is_directory(path):
+            return not self._is_system_directory(name)
+        if re.fullmatch(_PARTITION_DIRECTORY, name) and not self._filesystem.exists(path):
+            raise DirectoryError(
+                f"{path} is a broken symbolic link; mount its target, or remove it to restart the partition empty"
+            )
+        return False
 
     def _is_system_directory(self, name: str) -> bool:
         if not is_system_name(name):
@@ -285,7 +295,9 @@ class LogDirectory:
         if not re.fullmatch(_PARTITION_DIRECTORY, name):
             return True
         # A topic name may begin with a dot too.
-        return name.startswith(".Trash-") and not self._filesystem.exists(f"{self._file(name)}/{PARTITION_METADATA}")
+        return name.startswith(_TRASH_PREFIX) and not self._filesystem.exists(
+            f"{self._file(name)}/{PARTITION_METADATA}"
+        )
 
     def future_path(self, partition: TopicPartition, unique: bytes) -> str:
         """Return the path of a future log. Raises `InvalidTopicException` if the name is too long."""

@@ -1,0 +1,99 @@
+"""A path that cannot be examined does not count as missing."""
+
+import errno
+import os
+from contextlib import contextmanager
+
+import pytest
+
+from ottla.config.log_config import LogConfig
+from ottla.errors import KafkaStorageError
+from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.storage.log.txn_index import TransactionIndex
+from ottla.storage.logdir.directory import DirectoryError
+from ottla.testing.memory import MemoryFileSystem
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import TOPIC_ID, TP, start_manager
+
+FILES = LocalFileSystem()
+
+
+@contextmanager
+def failing_stat(name, number=errno.EIO):
+    real = os.stat
+
+    def stat(path, **options):
+        if name in str(path):
+            raise OSError(number, os.strerror(number), path)
+        return real(path, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "stat", stat)
+        yield
+
+
+@pytest.mark.parametrize("name", ["missing", "file/below", "broken", "loop", "n" * 300], ids=lambda name: name[:10])
+def test_paths_that_lead_nowhere_are_missing(tmp_path, name):
+    (tmp_path / "file").touch()
+    (tmp_path / "broken").symlink_to("missing")
+    (tmp_path / "loop").symlink_to("loop")
+    assert not FILES.exists(f"{tmp_path}/{name}")
+    assert not FILES.is_directory(f"{tmp_path}/{name}")
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.ESTALE])
+@pytest.mark.parametrize("lookup", [FILES.exists, FILES.is_directory], ids=["exists", "is_directory"])
+def test_other_errors_are_raised(tmp_path, lookup, number):
+    with failing_stat(tmp_path.name, number), pytest.raises(OSError, match=os.strerror(number)):
+        lookup(str(tmp_path))
+
+
+def test_a_transaction_index_is_not_taken_for_empty(tmp_path):
+    index = TransactionIndex(FILES, f"{tmp_path}/0.txnindex", 0)
+    with failing_stat(".txnindex"), pytest.raises(OSError, match="txnindex"):
+        index.load()
+
+
+def test_startup_does_not_skip_the_journal(tmp_path):
+    with failing_stat(f"/{JOURNAL}"), pytest.raises(OSError, match=JOURNAL):
+        start_manager(tmp_path)
+
+
+def test_a_forbidden_log_directory_is_named(tmp_path):
+    with failing_stat(f"{tmp_path}/", errno.EACCES), pytest.raises(DirectoryError, match="used: Permission denied"):
+        start_manager(tmp_path)
+
+
+def test_a_forbidden_partition_is_not_skipped(tmp_path):
+    manager = start_manager(tmp_path)
+    manager.create(TP, TOPIC_ID, LogConfig())
+    manager.offsets(TP)
+    manager.close()
+    with failing_stat(f"/{TP}", errno.EACCES), pytest.raises(PermissionError):
+        manager.directories[0].partitions()
+
+
+@pytest.mark.parametrize(("name", "forbidden"), [(".Trash-1000", ".Trash-1000/"), ("linked-notes", "linked-notes")])
+def test_unrelated_forbidden_entries_do_not_prevent_startup(tmp_path, name, forbidden):
+    (tmp_path / name).mkdir()
+    with failing_stat(forbidden, errno.EACCES):
+        manager = start_manager(tmp_path)
+        assert not manager.partitions()
+        manager.close()
+
+
+def test_a_segment_is_closed_if_a_failed_roll_may_have_left_its_successor(monkeypatch):
+    def exists(disk, path):
+        if path.endswith("1.log"):
+            raise OSError(errno.EIO, "Input/output error", path)
+        return real(disk, path)
+
+    log = SimulatedPartition()
+    log.append(b"first")
+    real = MemoryFileSystem.exists
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryFileSystem, "exists", exists)
+        with pytest.raises(KafkaStorageError):
+            log.manager.log(TP).roll()
+    assert log.locate(log.append(b"second"))[0].endswith("1.log")
