@@ -23,6 +23,7 @@ from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.logdir.directory import LogDirectory
 from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import (
     TOPIC_ID,
@@ -488,18 +489,55 @@ def test_damaged_log_is_left_as_it_is_and_said_so_once(tmp_path: Path, caplog: p
     assert topic.put((b"k", b"still taken")) == 10
 
 
-def test_a_failed_checkpoint_is_reported_and_repeated_without_another_pass():
+def with_failing_checkpoint():
     log = SimulatedPartition(cleanup_policy=COMPACT, internal_segment_bytes=170, min_cleanable_dirty_ratio=0.01)
     log.faults.fails = lambda _, path: CLEAN_OFFSETS in path
     for _ in range(3):
         log.append(b"value" * 10, key=b"k")
-    for _ in range(3):
-        log.advance(61)
-        assert log.problems() == {"checkpoint"}
+    log.advance(61)
+    assert log.problems() == {"checkpoint"}
+    return log
+
+
+def test_a_failed_checkpoint_is_reported_and_repeated_without_another_pass():
+    log = with_failing_checkpoint()
+    log.advance(61)
+    assert log.problems() == {"checkpoint"}
     log.faults.fails = None
     log.advance(61)
     assert log.problems() == set()
     assert log.disk.read(f"/data/{CLEAN_OFFSETS}") == b"0\n1\nt 0 2\n"
+
+
+def test_a_checkpoint_that_a_deletion_overtakes_is_repeated(monkeypatch):
+    def overtaken(directory, name, *arguments):
+        if name == CLEAN_OFFSETS:
+            directory.removals += 1
+        write(directory, name, *arguments)
+
+    log, write = with_failing_checkpoint(), LogDirectory.write_checkpoint
+    log.faults.fails = None
+    with monkeypatch.context() as patch:
+        patch.setattr(LogDirectory, "write_checkpoint", overtaken)
+        log.advance(61)
+    assert log.problems() == {"checkpoint"}
+    log.advance(61)
+    assert log.disk.read(f"/data/{CLEAN_OFFSETS}") == b"0\n1\nt 0 2\n"
+
+
+def test_undeletable_output_does_not_hold_back_a_checkpoint(monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    log = with_failing_checkpoint()
+    monkeypatch.setattr("ottla.storage.cleanup.cleaner.abort_swap", fail)
+    log.faults.fails = lambda _, path: CLEAN_OFFSETS in path or ".cleaned" in path
+    for _ in range(3):
+        log.append(b"value" * 10, key=b"k")
+    log.advance(61)
+    log.faults.fails = lambda _, path: ".cleaned" in path
+    log.advance(61)
+    assert log.problems() == {"compaction", "deletion"}
 
 
 def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None:

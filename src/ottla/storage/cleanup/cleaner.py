@@ -109,7 +109,7 @@ class Cleaner:
         self._leftovers: dict[PartitionLog, None] = {}
         """An ordered set of the logs whose `.cleaned` files could not be deleted."""
         self._unsaved: dict[LogDirectory, None] = {}
-        """An ordered set of the directories whose checkpoint could not be written."""
+        """An ordered set of the directories whose checkpoint is out of date."""
         self._memory_bytes = 0
         self._bytes_per_second = 0.0
         self.is_running = False
@@ -130,10 +130,8 @@ class Cleaner:
         if log is not None:
             del self._leftovers[log]
             self._delete_leftovers(log)
-        elif self._unsaved:
-            self._write_checkpoint(next(iter(self._unsaved)))
         else:
-            self._compact_next()
+            self._save_and_continue(list(self._unsaved))
 
     def _compact_next(self) -> None:
         if self._background.is_stopping:
@@ -304,7 +302,7 @@ class Cleaner:
                 self._leftovers[log] = None
                 message = f"{log.partition}: cannot delete the output of an aborted compaction: {error}"
                 self._context.health.report(Problem("deletion", log.partition, message), _log)
-            self._set_idle()
+            self._save_and_continue(list(self._unsaved))
 
         self.is_running = True
         work = partial(abort_swap, self._context.filesystem, log.directory)
@@ -323,23 +321,28 @@ class Cleaner:
             current.log.size_bytes,
             self._context.clock.monotonic() - current.began,
         )
-        self._write_checkpoint(self._logs.directory_of(partition))
+        self._unsaved[self._logs.directory_of(partition)] = None
+        self._save_and_continue(list(self._unsaved))
 
-    def _write_checkpoint(self, directory: LogDirectory) -> None:
-        path = f"{directory.path}/{CLEANER_OFFSETS}"
+    def _save_and_continue(self, directories: list[LogDirectory]) -> None:
+        """Try each directory's checkpoint once, then start the next pass."""
+        if not directories:
+            self._set_idle()
+            return
+        directory, *others = directories
+        path, removals = f"{directory.path}/{CLEANER_OFFSETS}", directory.removals
 
         def done(error: BaseException | None) -> None:
-            if error is None:
-                self._context.health.resolve("checkpoint", path)
-            else:
-                self._unsaved[directory] = None
+            if error is not None:
                 self._context.health.report(Problem("checkpoint", path, f"cannot write {path}: {error}"), _log)
-            self._set_idle()
+            elif directory.removals == removals:  # otherwise the write may have been skipped
+                del self._unsaved[directory]
+                self._context.health.resolve("checkpoint", path)
+            self._save_and_continue(others)
 
         self.is_running = True
-        self._unsaved.pop(directory, None)
         offsets = {one: offset for one, offset in self._clean_offsets.items() if self._is_stored_in(directory, one)}
-        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, directory.removals), done)
+        self._background.submit(partial(directory.write_checkpoint, CLEANER_OFFSETS, offsets, removals), done)
 
     def _is_stored_in(self, directory: LogDirectory, partition: TopicPartition) -> bool:
         try:
