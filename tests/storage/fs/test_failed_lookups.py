@@ -3,18 +3,23 @@
 import errno
 import os
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
+from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
+from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
+from ottla.storage.log.segment import CLEANED_SUFFIX, Segment
 from ottla.storage.log.txn_index import TransactionIndex
 from ottla.storage.logdir.directory import DirectoryError
+from ottla.storage.remote.compaction import adopt_cleaned
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import SimulatedPartition
-from tests.storage.harness import TOPIC_ID, TP, start_manager
+from tests.storage.harness import TOPIC_ID, TP, ManualOffload, start_manager
 
 FILES = LocalFileSystem()
 
@@ -53,6 +58,31 @@ def test_a_transaction_index_is_not_taken_for_empty(tmp_path):
     index = TransactionIndex(FILES, f"{tmp_path}/0.txnindex", 0)
     with failing_stat(".txnindex"), pytest.raises(OSError, match="txnindex"):
         index.load()
+
+
+def test_a_compacted_segment_of_a_cluster_is_not_adopted_without_its_transaction_index(tmp_path):
+    context = SimpleNamespace(filesystem=FILES, open_files=OpenFiles(FILES, limit=4))
+    cleaned = Segment(FILES, context.open_files, str(tmp_path), 0, LogConfig(), CLEANED_SUFFIX)
+    cleaned.reset()
+    sealed, log = SimpleNamespace(base_offset=0, log_bytes=0, end_offset=3), SimpleNamespace(config=LogConfig())
+    with failing_stat(f".txnindex{CLEANED_SUFFIX}"), pytest.raises(OSError, match="txnindex"):
+        adopt_cleaned(context, log, cleaned, sealed, f"{tmp_path}/adopted")
+    cleaned.retire()
+
+
+def test_a_data_directory_is_not_taken_for_an_empty_cache(tmp_path):
+    (tmp_path / "meta.properties").touch()
+    with failing_stat(tmp_path.name), pytest.raises(OSError, match="Input/output"):
+        CacheDirectory(str(tmp_path), ManualOffload()).check()
+
+
+def test_the_files_of_a_linked_partition_are_not_left_behind(tmp_path):
+    (tmp_path / "disk/target").mkdir(parents=True)
+    (tmp_path / "disk/target/partition.metadata").touch()
+    (tmp_path / "t-0").symlink_to("disk/target")
+    with failing_stat("target"):
+        FILES.remove_tree(f"{tmp_path}/t-0")
+    assert not list((tmp_path / "disk/target").iterdir())
 
 
 def test_startup_does_not_skip_the_journal(tmp_path):

@@ -42,7 +42,7 @@ class CacheDirectory:
 
     def check(self) -> None:
         """Raise `ClusterError` unless the directory is missing, empty or marked as a cache. Changes nothing."""
-        names = os.listdir(self.path) if os.path.exists(self.path) else []
+        names = os.listdir(self.path) if self.filesystem.exists(self.path) else []
         if CLUSTER_CACHE_MARKER not in names and not all(map(is_system_name, names)):
             raise ClusterError(
                 f"{self.path} is not empty and is not a cluster broker's cache; choose an empty directory (--data), "

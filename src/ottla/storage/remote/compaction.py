@@ -70,7 +70,7 @@ def adopt_cleaned(
     """Move the result of a step into a new directory, and open it for `log`. Raises `OSError`."""
     os.mkdir(directory)
     for path in cleaned.paths():
-        if os.path.exists(path + CLEANED_SUFFIX):
+        if context.filesystem.exists(path + CLEANED_SUFFIX):
             os.rename(path + CLEANED_SUFFIX, f"{directory}/{os.path.basename(path)}")
     return open_downloaded(context, sealed, directory, log.config)
 
