@@ -85,6 +85,14 @@ def test_the_files_of_a_linked_partition_are_not_left_behind(tmp_path):
     assert not list((tmp_path / "disk/target").iterdir())
 
 
+@pytest.mark.parametrize("target", ["missing", "file", "t-0"])
+def test_a_link_to_no_directory_is_removed(tmp_path, target):
+    (tmp_path / "file").touch()
+    (tmp_path / "t-0").symlink_to(target)
+    FILES.remove_tree(f"{tmp_path}/t-0")
+    assert os.listdir(tmp_path) == ["file"]
+
+
 def test_startup_does_not_skip_the_journal(tmp_path):
     with failing_stat(f"/{JOURNAL}"), pytest.raises(OSError, match=JOURNAL):
         start_manager(tmp_path)

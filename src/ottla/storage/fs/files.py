@@ -341,10 +341,12 @@ class LocalFileSystem:
         import shutil  # slow to import, and not needed at startup
 
         with contextlib.suppress(FileNotFoundError):
-            if os.path.islink(path):
+            if not os.path.islink(path):
+                shutil.rmtree(path)
+            elif self.is_directory(path):
                 remove_linked_directory(path)
             else:
-                shutil.rmtree(path)
+                os.unlink(path)
 
     def sync_file(self, path: str) -> None:
         descriptor = open_for_sync(path)

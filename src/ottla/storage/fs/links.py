@@ -60,9 +60,7 @@ def remove_linked_directory(link: str) -> None:
     target = os.path.realpath(link)
     with os.scandir(os.path.dirname(link)) as entries:
         users = sum(os.path.realpath(entry.path) == target for entry in entries)
-    names: list[str] = []
-    with suppress(FileNotFoundError, NotADirectoryError):
-        names = os.listdir(target) if users == 1 else []
-    for name in filter(is_log_file, names):
-        os.unlink(f"{target}/{name}")
+    if users == 1:
+        for name in filter(is_log_file, os.listdir(target)):
+            os.unlink(f"{target}/{name}")
     os.unlink(link)
