@@ -3,6 +3,7 @@
 import errno
 import os
 from contextlib import contextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -26,15 +27,14 @@ FILES = LocalFileSystem()
 
 @contextmanager
 def failing_stat(name, number=errno.EIO):
-    real = os.stat
-
-    def stat(path, **options):
+    def stat(real, path, **options):
         if name in str(path):
             raise OSError(number, os.strerror(number), path)
         return real(path, **options)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, "stat", stat)
+        patch.setattr(os, "stat", partial(stat, os.stat))
+        patch.setattr(os, "lstat", partial(stat, os.lstat))
         yield
 
 
@@ -80,9 +80,21 @@ def test_the_files_of_a_linked_partition_are_not_left_behind(tmp_path):
     (tmp_path / "disk/target").mkdir(parents=True)
     (tmp_path / "disk/target/partition.metadata").touch()
     (tmp_path / "t-0").symlink_to("disk/target")
-    with failing_stat("target"):
+    (tmp_path / "linked-notes").symlink_to("private")
+    with failing_stat("target"), failing_stat("linked-notes", errno.EACCES):
         FILES.remove_tree(f"{tmp_path}/t-0")
     assert not list((tmp_path / "disk/target").iterdir())
+
+
+def test_a_linked_log_is_kept_while_another_link_may_use_it(tmp_path):
+    (tmp_path / "disk/target").mkdir(parents=True)
+    (tmp_path / "disk/target/partition.metadata").touch()
+    for name in ("deleted", "t-0"):
+        (tmp_path / name).symlink_to("disk/target")
+    with failing_stat("/t-0"), pytest.raises(OSError, match="t-0"):
+        FILES.remove_tree(f"{tmp_path}/deleted")
+    FILES.remove_tree(f"{tmp_path}/deleted")
+    assert os.listdir(tmp_path / "t-0") == ["partition.metadata"]
 
 
 @pytest.mark.parametrize("target", ["missing", "file", "t-0"])

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from mypy_extensions import mypyc_attr
 
 from ottla.model import METADATA_TOPIC
-from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory
+from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
 from ottla.system import (
     IS_WINDOWS,
     WINDOWS_MESSAGE,
@@ -36,7 +36,6 @@ _NEW_FILE_MODE: Final = 0o644
 _READ_ONLY_MODE: Final = 0o400
 _NO_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
-_NO_SUCH_PATH: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
 
 
 def is_out_of_descriptors(error: BaseException | None) -> bool:
@@ -292,7 +291,7 @@ class LocalFileSystem:
             return file.read()
 
     def write(self, path: str, data: bytes | bytearray | memoryview) -> None:
-        found = _stat(path)
+        found = stat_target(path)
         if found is not None and found.st_nlink > 1:  # do not overwrite a hard-linked backup
             self.replace(path, bytes(data))
             return
@@ -314,10 +313,10 @@ class LocalFileSystem:
         return os.listdir(path)
 
     def exists(self, path: str) -> bool:
-        return _stat(path) is not None
+        return stat_target(path) is not None
 
     def is_directory(self, path: str) -> bool:
-        found = _stat(path)
+        found = stat_target(path)
         return found is not None and stat.S_ISDIR(found.st_mode)
 
     def size(self, path: str) -> int:
@@ -400,15 +399,6 @@ def may_exist(filesystem: FileSystem, path: str) -> bool:
         return filesystem.exists(path)
     except OSError:
         return True
-
-
-def _stat(path: str) -> os.stat_result | None:
-    try:
-        return os.stat(path)
-    except OSError as error:
-        if error.errno not in _NO_SUCH_PATH:
-            raise
-        return None
 
 
 def _sync_directory(path: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from contextlib import suppress
@@ -11,6 +12,17 @@ from ottla.storage.fs.file_names import is_log_file
 from ottla.system import sync_data, try_lock
 
 _COPY_BYTES: Final = 1 << 20
+_NO_SUCH_PATH: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG})
+
+
+def stat_target(path: str) -> os.stat_result | None:
+    """Follow links, and return None if they or the path lead nowhere. Raises `OSError` if that is unknown."""
+    try:
+        return os.stat(path)
+    except OSError as error:
+        if error.errno not in _NO_SUCH_PATH:
+            raise
+        return None
 
 
 def is_file_at(descriptor: int, path: str) -> bool:
@@ -57,10 +69,19 @@ def remove_linked_directory(link: str) -> None:
     The target directory and unrelated files in it belong to the operator and are kept. So is the log, if another entry
     of the log directory now links to the same target.
     """
-    target = os.path.realpath(link)
+    target = os.stat(link)
     with os.scandir(os.path.dirname(link)) as entries:
-        users = sum(os.path.realpath(entry.path) == target for entry in entries)
+        users = sum(_leads_to(entry.path, target) for entry in entries)
     if users == 1:
-        for name in filter(is_log_file, os.listdir(target)):
-            os.unlink(f"{target}/{name}")
+        for name in filter(is_log_file, os.listdir(link)):
+            with suppress(FileNotFoundError):
+                os.unlink(f"{link}/{name}")
     os.unlink(link)
+
+
+def _leads_to(path: str, target: os.stat_result) -> bool:
+    try:
+        found = stat_target(path)
+    except PermissionError:  # a link to unrelated files must not block deletions for ever
+        return False
+    return found is not None and os.path.samestat(found, target)
