@@ -100,6 +100,17 @@ def count_records(address: str, topic: str) -> int:
     return asyncio.run(count())
 
 
+def is_empty(address: str, topic: str) -> bool:
+    """True if partition 0 starts at its end. Unlike a read, this cannot fail when retention deletes a segment."""
+
+    async def check() -> bool:
+        async with broker_at(address) as broker:
+            start, end = await broker.bounds(topic)
+            return start == end
+
+    return asyncio.run(check())
+
+
 async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int]) -> Seen:
     async with broker_at(address) as room:
         metadata = await room.ask(MetadataRequest(topics=None), 12)

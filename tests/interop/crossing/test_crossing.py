@@ -12,7 +12,7 @@ import pytest
 
 from tests.interop.brokers import BrokerProcess
 from tests.interop.crossing.brokers import CLEANS, DOES_NOT_CLEAN, CrossedKafka, CrossedOttla, copy, is_cleaned
-from tests.interop.crossing.seen import Seen, count_records, differences, look
+from tests.interop.crossing.seen import Seen, count_records, differences, is_empty, look
 from tests.interop.crossing.work import (
     KEYS,
     ROLLS,
@@ -197,7 +197,8 @@ def work_on(broker: BrokerProcess, folder: Path) -> None:
     admin = admin_of(address)
     admin.delete_topics(["empty"])["empty"].result(30)
     Writer(address, **{"enable.idempotence": True}).send("ours", 20, [("a", "b"), ("c", None)], 1)
-    wait_until(lambda: count_records(address, "aged") == 0, "what is old is gone")
+    wait_until(lambda: is_empty(address, "aged"), "retention has deleted the old records")
+    assert count_records(address, "aged") == 0
     Writer(address).send("aged", now_s, [("young", "1")])
     wait_until(lambda: is_cleaned(folder, *COMPACTED), "the cleaner has nothing to do")
 
