@@ -100,15 +100,15 @@ def count_records(address: str, topic: str) -> int:
     return asyncio.run(count())
 
 
-def is_empty(address: str, topic: str) -> bool:
-    """True if partition 0 starts at its end. Unlike a read, this cannot fail when retention deletes a segment."""
+def count_offsets(address: str, topic: str) -> int:
+    """Return how many offsets partition 0 spans. Unlike a read, this cannot fail when retention deletes a segment."""
 
-    async def check() -> bool:
+    async def count() -> int:
         async with broker_at(address) as broker:
             start, end = await broker.bounds(topic)
-            return start == end
+            return end - start
 
-    return asyncio.run(check())
+    return asyncio.run(count())
 
 
 async def _look(address: str, groups: Sequence[str], timestamps_ms: Sequence[int]) -> Seen:

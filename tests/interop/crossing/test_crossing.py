@@ -12,7 +12,7 @@ import pytest
 
 from tests.interop.brokers import BrokerProcess
 from tests.interop.crossing.brokers import CLEANS, DOES_NOT_CLEAN, CrossedKafka, CrossedOttla, copy, is_cleaned
-from tests.interop.crossing.seen import Seen, count_records, differences, is_empty, look
+from tests.interop.crossing.seen import Seen, count_offsets, count_records, differences, look
 from tests.interop.crossing.work import (
     KEYS,
     ROLLS,
@@ -189,7 +189,7 @@ def work_on(broker: BrokerProcess, folder: Path) -> None:
     read_in_group(address, "classic", "classic")
     read_in_group(address, "new", "consumer")
     commit_alone(address, "alone", 19)
-    set_config(address, "aged", "retention.ms", "60000")
+    set_config(address, "aged", "retention.ms", "600000")
     set_config(address, "trimmed", "retention.bytes", "1")
     set_config(address, "codecs", "compression.type", "zstd")
     delete_before(address, "several", 12)
@@ -197,7 +197,8 @@ def work_on(broker: BrokerProcess, folder: Path) -> None:
     admin = admin_of(address)
     admin.delete_topics(["empty"])["empty"].result(30)
     Writer(address, **{"enable.idempotence": True}).send("ours", 20, [("a", "b"), ("c", None)], 1)
-    wait_until(lambda: is_empty(address, "aged"), "retention has deleted the old records")
+    wait_until(lambda: count_offsets(address, "aged") == 0, "retention has deleted the old records")
+    wait_until(lambda: count_offsets(address, "trimmed") <= KEYS + 1, "retention has kept only the last segment")
     assert count_records(address, "aged") == 0
     Writer(address).send("aged", now_s, [("young", "1")])
     wait_until(lambda: is_cleaned(folder, *COMPACTED), "the cleaner has nothing to do")
