@@ -9,16 +9,23 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.classic import ClassicMembership
 from ottla.client.group.consumer import ConsumerMembership
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.client.group.membership import CLASSIC, GroupSettings, Membership, PollGate, RebalanceListener
-from ottla.client.group.offsets import NON_MEMBER, GroupMetadata, OffsetAndMetadata, commit_offsets, fetch_committed
+from ottla.client.group.gate import PollGate
+from ottla.client.group.membership import CLASSIC, Committed, GroupSettings, Membership, RebalanceListener
+from ottla.client.group.offsets import (
+    NON_MEMBER,
+    GroupMetadata,
+    MemberIdentity,
+    OffsetAndMetadata,
+    commit_offsets,
+    fetch_committed,
+)
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FencedMemberEpoch,
@@ -33,11 +40,11 @@ from ottla.model import TopicPartition
 
 _log = logging.getLogger(__name__)
 
-LEAVE_TIMEOUT_SECONDS = 5.0
-"""Leaving only speeds up the next rebalance, so it must not delay closing for long."""
-
 STALE_EPOCH_ATTEMPTS = 10
-"""A commit is retried if the member epoch advances while it is in flight."""
+"""A commit is retried if the member's epoch or generation advances while it is in flight."""
+
+Owners = Mapping[TopicPartition, PartitionState]
+"""The states of the partitions that a commit was made for. A partition gets a new one whenever it is assigned."""
 
 
 class GroupConsumer:
@@ -75,8 +82,9 @@ class GroupConsumer:
         self._subscription_lock = asyncio.Lock()
         self._commit_lock = asyncio.Lock()
         self._listener_task: asyncio.Task[object] | None = None
-        self._listener_error: Exception | None = None
-        self._polled_as = NON_MEMBER
+        self._error: Exception | None = None
+        self._commits = 0
+        self.identity = NON_MEMBER
 
     # ---- lifecycle
 
@@ -112,25 +120,26 @@ class GroupConsumer:
         self._reject_listener("unsubscribe")
         async with self._subscription_lock:
             await self._leave()
-        self._raise_listener_error()
+        self._raise_error()
 
     async def _leave(self) -> None:
         membership, task = self._membership, self._task
         if membership is None or task is None:
             return
-        task.cancel()
         try:
-            await asyncio.wait([task])
+            self._gate.clear()
+            await self._gate.wait_idle()
             if self._committing is not None:
-                await self._committing
-            if self._failure is None:
-                await self.revoke(self.owned)
-            with suppress(KafkaError, TimeoutError):
-                async with asyncio.timeout(LEAVE_TIMEOUT_SECONDS):
-                    await membership.leave()
+                await asyncio.wait([self._committing])
+            await (self.revoke(self.owned) if membership.removal is None and self._failure is None else self.lose())
+            task.cancel()  # only now, since a slow listener needs heartbeats
+            await asyncio.wait([task])
+            await membership.leave()
         finally:
-            if self._commit_timer is not None:
-                self._commit_timer.cancel()
+            for pending in (task, self._committing, self._commit_timer):
+                if pending is not None:
+                    pending.cancel()
+            self._gate.clear()
             self._membership = self._task = self._failure = self._committing = None
             self._is_commit_due = False
             self._set_assignment([])
@@ -146,10 +155,11 @@ class GroupConsumer:
         """Let a pending rebalance or auto-commit run. Raises a listener's exception or a fatal membership error."""
         while not self.try_poll():
             self._reject_listener("poll")
-            await self._gate.pass_by()
             if self._subscription_lock.locked():
                 async with self._subscription_lock:
                     pass
+            else:
+                await self._gate.pass_by()
 
     def try_poll(self) -> bool:
         """Like `at_poll`, but return False instead of waiting for a rebalance or a subscription change."""
@@ -158,12 +168,10 @@ class GroupConsumer:
             return False
         if self._is_commit_due:
             self._commit_in_background()
-        if self._listener_error is not None:
-            self._raise_listener_error()
+        if self._error is not None:
+            self._raise_error()
         if self._failure is not None:
             raise self._failure
-        if not self._settings.enable_auto_commit:
-            self._polled_as = NON_MEMBER if self._membership is None else self._membership.identity
         return True
 
     async def wait(self, change: Awaitable[bool]) -> bool:
@@ -173,15 +181,13 @@ class GroupConsumer:
             return await change
         finally:
             self._gate.waiting -= 1
+            self._gate.polls += 1
 
     def metadata(self) -> GroupMetadata:
-        """Return the identity as of the last poll.
-
-        The member may since have lost its partitions and rejoined; its new identity would defeat the fencing.
-        """
+        """Return the identity under which the partitions are owned. After a removal it stays, and fences commits."""
         if self.is_subscribed and self._settings.enable_auto_commit:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
-        return GroupMetadata(self._settings.group_id, self._polled_as)
+        return GroupMetadata(self._settings.group_id, self._committer)
 
     # ---- the listener
 
@@ -207,16 +213,16 @@ class GroupConsumer:
         except (RebalanceInProgress, IllegalGeneration, UnknownMemberId, FencedMemberEpoch) as error:
             _log.warning("a commit during a rebalance of group %s failed: %s", self._settings.group_id, error)
         except Exception as error:
-            self._listener_error = self._listener_error or error
+            self._error = self._error or error
         except asyncio.CancelledError:
             if task.cancelling():
                 raise
-            self._listener_error = RuntimeError("the rebalance listener awaited a cancelled task or future")
+            self._error = RuntimeError("the rebalance listener awaited a cancelled task or future")
         finally:
             self._listener_task = None
 
-    def _raise_listener_error(self) -> None:
-        error, self._listener_error = self._listener_error, None
+    def _raise_error(self) -> None:
+        error, self._error = self._error, None
         if error is not None:
             raise error
 
@@ -232,9 +238,8 @@ class GroupConsumer:
             try:
                 await self.commit(self._positions(partitions))
             except KafkaError as error:
-                _log.warning("auto-commit failed", extra={"partitions": partitions, "error": str(error)})
-        if partitions and self._membership is not None:
-            self._polled_as = self._membership.identity  # still the owner, so the listener may send offsets
+                self._warn_uncommitted(error)
+        if partitions:
             await self._notify(self._listener.on_revoked, partitions)
         gone = set(partitions)
         self._set_assignment([partition for partition in self._subscription.states if partition not in gone])
@@ -245,10 +250,12 @@ class GroupConsumer:
         if lost:
             await self._notify(self._listener.on_lost, lost)
 
-    async def assign(self, partitions: Sequence[TopicPartition]) -> None:
+    def report(self, error: KafkaError) -> None:
+        self._error = self._error or error
+        self._wake()
+
+    async def assign(self, partitions: Sequence[TopicPartition], committed: Committed) -> None:
         """Add partitions, starting at their committed offsets."""
-        await self._cluster.require_topics((partition.topic for partition in partitions), patience_ms=None)
-        committed = await self.committed(partitions) if partitions else {}
         for state in self._set_assignment([*self._subscription.states, *partitions]):
             self.start_at(state, committed.get(state.partition))
         await self._notify(self._listener.on_assigned, partitions)
@@ -275,34 +282,46 @@ class GroupConsumer:
         """Commit these offsets, or all positions. Raises the first partition error."""
         wanted = self._positions(list(self._subscription.states)) if offsets is None else offsets
         self._cluster.check_open()
+        self._commits += 1
+        await self._commit(wanted, self._owners(wanted))
+
+    @property
+    def _committer(self) -> MemberIdentity:
+        """Partitions that the application assigned itself are committed as a non-member."""
+        return NON_MEMBER if self._subscription.states and not self.is_subscribed else self.identity
+
+    def _owners(self, partitions: Iterable[TopicPartition]) -> Owners:
+        states = self._subscription.states if self.is_subscribed else {}
+        return {partition: states[partition] for partition in partitions if partition in states}
+
+    async def _commit(self, wanted: Committed, owners: Owners) -> None:
         async with self._commit_lock:  # a retried commit must not overwrite a later one
-            await self._commit_with_retries(wanted)
+            attempt = 0
+            while errors := await self._commit_once(wanted, owners):
+                attempt += 1
+                error = next(iter(errors.values()))
+                is_overtaken = isinstance(error, StaleMemberEpoch) or (
+                    isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= owners.keys()
+                )
+                if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
+                    raise error
+                wanted = {partition: wanted[partition] for partition in errors if partition in wanted}
+                await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
 
-    async def _commit_with_retries(self, wanted: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
-        for attempt in range(STALE_EPOCH_ATTEMPTS):
-            results = await self._commit_once(wanted)
-            errors = {partition: error for partition, error in results.items() if error is not None}
-            if not errors:
-                return
-            error = next(iter(errors.values()))
-            if not isinstance(error, StaleMemberEpoch):
-                raise error
-            wanted = {partition: wanted[partition] for partition in errors if partition in wanted}
-            await asyncio.sleep(self._cluster.retry_delay_seconds(attempt + 1))
-        raise StaleMemberEpoch("the member epoch changed during every commit attempt; commit again")
-
-    async def _commit_once(
-        self, offsets: Mapping[TopicPartition, OffsetAndMetadata]
-    ) -> Mapping[TopicPartition, KafkaError | None]:
+    async def _commit_once(self, offsets: Committed, owners: Owners) -> dict[TopicPartition, KafkaError]:
+        """Commit under the current identity, if the partitions have been owned all along. Return the errors."""
         membership = self._membership
-        if membership is None:
-            results = await commit_offsets(self._link, offsets)
-        else:
-            results = await commit_offsets(self._link, offsets, membership.identity)
+        if offsets and membership is not None and (removal := membership.removal) is not None:
+            raise type(removal)(f"cannot commit: {removal}")
+        for partition in offsets:
+            if partition in owners and owners[partition] is not self._subscription.states.get(partition):
+                raise RebalanceInProgress(f"cannot commit: {partition} has been taken from this consumer")
+            self._committed.pop(partition, None)  # unknown if the response is lost
+        results = await commit_offsets(self._link, offsets, NON_MEMBER if membership is None else self.identity)
         for partition, error in results.items():
             if error is None and partition in offsets:
                 self._committed[partition] = offsets[partition].offset
-        return results
+        return {partition: error for partition, error in results.items() if error is not None}
 
     async def committed(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the committed offsets of these partitions, or of all if none is given."""
@@ -333,10 +352,17 @@ class GroupConsumer:
         self._set_commit_timer()
         positions = self._positions(list(self._subscription.states))
         if positions and (self._committing is None or self._committing.done()):
-            self._committing = asyncio.get_running_loop().create_task(self._commit_quietly(positions))
+            commit = self._commit_quietly(positions, self._owners(positions), self._commits)
+            self._committing = asyncio.get_running_loop().create_task(commit)
 
-    async def _commit_quietly(self, positions: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
+    async def _commit_quietly(self, positions: Committed, owners: Owners, commits: int) -> None:
         try:
-            await self.commit(positions)
+            if commits == self._commits:  # else a later commit has overtaken this task
+                await self._commit(positions, owners)
         except KafkaError as error:
-            _log.warning("auto-commit failed", extra={"group": self._settings.group_id, "error": str(error)})
+            self._warn_uncommitted(error)
+
+    def _warn_uncommitted(self, error: KafkaError) -> None:
+        _log.warning(
+            "auto-commit failed for group %s, so records may be read again: %s", self._settings.group_id, error
+        )

@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, GroupMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
-from ottla.client.group.membership import Assigner, GroupSettings, PollGate
-from ottla.client.group.offsets import MemberIdentity, cached_identity
+from ottla.client.group.gate import PollGate
+from ottla.client.group.membership import Assigner, GroupSettings, Membership, race
+from ottla.client.group.offsets import MemberIdentity
 from ottla.client.metadata import by_topic
 from ottla.errors import (
-    FencedInstanceId,
-    IllegalGeneration,
     InconsistentGroupProtocol,
     KafkaError,
     MemberIdRequired,
@@ -27,7 +25,7 @@ from ottla.errors import (
     UnknownMemberId,
     error_for_code,
 )
-from ottla.model import TopicPartition
+from ottla.model import TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
@@ -43,7 +41,7 @@ from ottla.protocol.messages.join_group import (
     JoinGroupResponse,
     JoinGroupResponseMember,
 )
-from ottla.protocol.messages.leave_group import LeaveGroupRequest, LeaveGroupResponse
+from ottla.protocol.messages.leave_group import LeaveGroupRequest
 from ottla.protocol.messages.leave_group import MemberIdentity as LeavingMember
 from ottla.protocol.messages.sync_group import (
     SyncGroupRequest,
@@ -61,104 +59,131 @@ JOIN_GRACE_MS: Final = 5_000
 SEVERAL_MEMBERS_FROM: Final = 3
 
 
-class ClassicMembership:
+class TopicShape(NamedTuple):
+    """What an assignment depends on."""
+
+    topic_id: TopicId
+    partitions: int
+
+
+class ClassicMembership(Membership):
     """A member of a classic group."""
 
     def __init__(
         self, link: CoordinatorLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
     ) -> None:
-        self._link = link
-        self._settings = settings
-        self._topics = sorted(set(topics))
-        self._assigner = assigner
-        self._gate = gate
+        super().__init__(link, settings, topics, assigner, gate)
         self._is_cooperative = is_cooperative(settings.assignors)
         self._member_id = ""
         self._generation_id = NO_GENERATION
-        self._counts: dict[str, int] = {}
-        self._is_leader = False
+        self._synced: MemberIdentity | None = None
+        """The identity for heartbeats. None while joining, when the coordinator itself keeps the session alive."""
+        self._must_rejoin = asyncio.Event()
+        self._assigned_topics: dict[str, TopicShape | None] = {}
+        """On the leader, the group's topics as of the assignment; None for one that did not exist."""
 
     @property
-    def identity(self) -> MemberIdentity:
-        return cached_identity(self._member_id, self._generation_id, self._settings.group_instance_id)
+    def _identity(self) -> MemberIdentity:
+        return MemberIdentity(self._member_id, self._generation_id, self._settings.group_instance_id)
 
-    # ---- lifecycle
+    def _reset(self, removal: KafkaError) -> None:
+        self._generation_id, self._synced = NO_GENERATION, None
+        if isinstance(removal, UnknownMemberId):
+            self._member_id = ""
 
-    async def run(self) -> None:
-        """Alternate between rebalancing and sending heartbeats."""
-        attempt = 0
-        while True:
-            try:
-                if not self._is_cooperative:
-                    await self._revoke(self._assigner.owned)
-                await self._rebalance()
-                attempt = 0
-                await self._heartbeat_loop()
-            except RebalanceInProgress:
-                continue
-            except FencedInstanceId:
-                await self._lose()
-                raise
-            except (UnknownMemberId, IllegalGeneration) as error:
-                await self._lose()
-                if isinstance(error, UnknownMemberId):
-                    self._member_id = ""
-            except KafkaError as error:
-                attempt += 1
-                await self._link.pause_after(error, attempt)
-
-    async def leave(self) -> None:
+    async def _send_leave(self, *, is_closing: bool) -> None:
         if not self._member_id or self._settings.group_instance_id is not None:
-            return  # a static member keeps its partitions across restarts
-        connection = await self._link.connection(GROUP_CHANNEL)
+            return  # a static member keeps its partitions until its session expires
+        connection = await self._link.connection()  # a JoinGroup may be blocking the group's channel
         version = connection.version_for(ApiKey.LEAVE_GROUP)
+        reason = "the consumer is being closed" if is_closing else "max.poll.interval.ms has passed without a poll"
         request = (
             LeaveGroupRequest(
-                group_id=self._link.key,
-                members=[LeavingMember(member_id=self._member_id, reason="the consumer is being closed")],
+                group_id=self._link.key, members=[LeavingMember(member_id=self._member_id, reason=reason)]
             )
             if version >= SEVERAL_MEMBERS_FROM
             else LeaveGroupRequest(group_id=self._link.key, member_id=self._member_id)
         )
-        response = await connection.send(ApiKey.LEAVE_GROUP, request, version)
-        assert isinstance(response, LeaveGroupResponse)
-        self._member_id, self._generation_id = "", NO_GENERATION
+        await connection.send(ApiKey.LEAVE_GROUP, request, version)
+        self._member_id = ""
 
-    async def _heartbeat_loop(self) -> None:
-        """Send heartbeats until a rebalance, a topic change or a poll timeout."""
+    # ---- heartbeats
+
+    async def _send_heartbeats(self) -> None:
+        attempt = 0
         while True:
-            await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
-            if self._gate.is_overdue:
-                with suppress(KafkaError):
-                    await self.leave()
-                await self._gate.await_poll()
-                raise UnknownMemberId("the application did not ask for records within max_poll_interval_ms")
-            if self._is_leader and self._counts != self._known_counts():
-                return
+            if not attempt:
+                await asyncio.sleep(self._settings.heartbeat_interval_ms / 1000)
+            identity = self._synced
+            try:
+                if identity is not None:
+                    await self._heartbeat(identity)
+                attempt = 0
+            except KafkaError as error:
+                if self._synced is not identity:
+                    attempt = 0  # the response is about an earlier generation
+                elif isinstance(error, RebalanceInProgress):
+                    attempt = 0
+                    self._must_rejoin.set()
+                else:
+                    attempt += 1
+                    await self._back_off(error, attempt)
+
+    async def _heartbeat(self, identity: MemberIdentity) -> None:
+        self._watch_topics()
+        connection = await self._link.connection(GROUP_CHANNEL)
+        if self._synced is identity:  # behind a JoinGroup it would time out and close the connection
             request = HeartbeatRequest(
                 group_id=self._link.key,
-                generation_id=self._generation_id,
-                member_id=self._member_id,
-                group_instance_id=self._settings.group_instance_id,
+                generation_id=identity.epoch,
+                member_id=identity.member_id,
+                group_instance_id=identity.instance_id,
             )
-            try:
-                connection = await self._link.connection(GROUP_CHANNEL)
-                response = await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse)
-                raise_error(response.error_code)
-            except (RebalanceInProgress, UnknownMemberId, IllegalGeneration, FencedInstanceId):
-                raise
-            except KafkaError as error:
-                await self._link.pause_after(error, 1)
+            raise_error((await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse)).error_code)
+
+    def _watch_topics(self) -> None:
+        """As the leader, rebalance when a topic changes. Missing topics are looked up with every heartbeat."""
+        shapes = self._shapes(self._assigned_topics)
+        if shapes != self._assigned_topics:
+            self._must_rejoin.set()
+        elif None in shapes.values():
+            self._link.cluster.refresh_soon()
+
+    def _shapes(self, names: Iterable[str]) -> dict[str, TopicShape | None]:
+        topics = {name: self._link.cluster.topics.get(name) for name in names}
+        return {name: topic and TopicShape(topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}
 
     # ---- a rebalance
 
-    async def _rebalance(self) -> None:
-        """Join and apply the assignment. Raises `RebalanceInProgress` if another round is needed."""
-        joined = await self._join()
-        self._is_leader = joined.leader == self._member_id and not joined.skip_assignment
-        assignments: list[SyncGroupRequestAssignment] = []
-        if self._is_leader:
-            assignments = await self._assign(joined.protocol_name or "", joined.members)
+    async def _follow_assignments(self) -> None:
+        while True:
+            if not self._is_cooperative and self._assigner.owned:
+                await self._gate.submit(lambda: self._assigner.revoke(self._assigner.owned))
+            assigned = await self._rebalance()
+            await race(self._apply(assigned), self._must_rejoin.wait())
+            await self._must_rejoin.wait()
+            await self._gate.wait_idle()
+
+    async def _rebalance(self) -> list[TopicPartition]:
+        """Join the next generation and return the assignment."""
+        self._synced = None
+        attempt = 0
+        while True:
+            try:
+                assigned = await self._sync(await self._join())
+            except RebalanceInProgress:
+                continue
+            except KafkaError as error:
+                attempt += 1
+                await self._back_off(error, attempt)
+            else:
+                self._synced = self._identity
+                self._must_rejoin.clear()
+                return assigned
+
+    async def _sync(self, joined: JoinGroupResponse) -> list[TopicPartition]:
+        self._assigned_topics = {}
+        assignments = await self._assign(joined) if joined.leader == self._member_id else []
         connection = await self._link.connection(GROUP_CHANNEL)
         request = SyncGroupRequest(
             group_id=self._link.key,
@@ -171,7 +196,7 @@ class ClassicMembership:
         )
         response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
-        await self._apply_assignment(_decode_assignment(response.assignment))
+        return _decode_assignment(response.assignment)
 
     @property
     def _join_timeout_ms(self) -> int:
@@ -200,6 +225,8 @@ class ClassicMembership:
             if error is not None:
                 raise error
             self._member_id, self._generation_id = response.member_id, response.generation_id
+            if self._assigner.owned:  # a cooperative member commits its partitions in the new generation
+                self._assigner.identity = self._identity
             return response
 
     def _subscription(self) -> bytes:
@@ -214,46 +241,34 @@ class ClassicMembership:
         )
         return encode_versioned(subscription, SUBSCRIPTION_VERSION)
 
-    async def _assign(self, protocol: str, rows: Iterable[JoinGroupResponseMember]) -> list[SyncGroupRequestAssignment]:
-        """Assign for all members, as the leader."""
-        members = {row.member_id: _read_member(row) for row in rows}
-        cluster = self._link.cluster
-        cluster.want({topic for member in members.values() for topic in member.topics})
-        await cluster.refresh()
+    async def _assign(self, joined: JoinGroupResponse) -> list[SyncGroupRequestAssignment]:
+        """Assign for all members, as the leader. A restarted static leader only resumes watching the topics."""
+        members = {row.member_id: _read_member(row) for row in joined.members}
         wanted = sorted({topic for member in members.values() for topic in member.topics})
-        self._counts = {topic: len(cluster.topics[topic].partitions) for topic in wanted if topic in cluster.topics}
-        assigned = ASSIGNORS[protocol](members, self._counts)
+        self._link.cluster.want(wanted)
+        await self._link.cluster.refresh()
+        self._assigned_topics = self._shapes(wanted)
+        if joined.skip_assignment:
+            return []
+        counts = {name: shape.partitions for name, shape in self._assigned_topics.items() if shape is not None}
         return [
             SyncGroupRequestAssignment(member_id=member_id, assignment=_encode_assignment(partitions))
-            for member_id, partitions in assigned.items()
+            for member_id, partitions in ASSIGNORS[joined.protocol_name or ""](members, counts).items()
         ]
 
-    def _known_counts(self) -> dict[str, int]:
-        """Return the current partition counts. The leader rejoins when they change."""
-        topics = self._link.cluster.topics
-        return {topic: len(topics[topic].partitions) for topic in {*self._counts, *self._topics} if topic in topics}
-
-    async def _apply_assignment(self, assigned: Sequence[TopicPartition]) -> None:
+    async def _apply(self, assigned: Sequence[TopicPartition]) -> None:
         owned = set(self._assigner.owned)
-        revoked = sorted(owned - set(assigned))
-        if revoked:
-            await self._revoke(revoked)
-        added = sorted(set(assigned) - owned)
-        async with self._gate:
-            await self._assigner.assign(added)
-        if revoked and self._is_cooperative:
-            raise RebalanceInProgress("rejoining so that the revoked partitions can be reassigned")
+        revoked, added = sorted(owned - set(assigned)), sorted(set(assigned) - owned)
+        committed = await self._fetch_committed(added)
 
-    async def _revoke(self, partitions: Sequence[TopicPartition]) -> None:
-        if partitions:
-            async with self._gate:
-                await self._assigner.revoke(partitions)
+        async def change() -> None:
+            self._assigner.identity = self._identity
+            if revoked:
+                await self._assigner.revoke(revoked)
+                self._must_rejoin.set()  # so that they can be reassigned
+            await self._assigner.assign(added, committed)
 
-    async def _lose(self) -> None:
-        self._generation_id = NO_GENERATION
-        if self._assigner.owned:
-            async with self._gate:
-                await self._assigner.lose()
+        await self._gate.submit(change)
 
 
 def _read_member(row: JoinGroupResponseMember) -> GroupMember:

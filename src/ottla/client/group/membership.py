@@ -1,4 +1,4 @@
-"""Settings, listener and poll synchronization shared by both group protocols.
+"""The settings, the listener and the life cycle of a member, shared by both group protocols.
 
 Partitions are revoked only while the application polls, when it has finished with the earlier records. So no two
 members process a partition at once, and commits cover only processed records. An application that does not poll for
@@ -8,17 +8,33 @@ members process a partition at once, and commits cover only processed records. A
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from ottla.client.group.assignors import ASSIGNORS
-from ottla.client.group.offsets import MemberIdentity
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.gate import PollGate
+from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
 from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
+from ottla.errors import FencedInstanceId, FencedMemberEpoch, IllegalGeneration, KafkaError, UnknownMemberId
 from ottla.model import TopicPartition
+
+_log = logging.getLogger(__name__)
 
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
+
+LEAVE_TIMEOUT_SECONDS: Final = 5.0
+"""Leaving only speeds up the next rebalance, so it must not delay closing for long."""
+
+REMOVALS: Final = (UnknownMemberId, IllegalGeneration, FencedMemberEpoch, FencedInstanceId)
+"""The errors by which a coordinator says that the member no longer owns its partitions."""
+
+Committed = Mapping[TopicPartition, OffsetAndMetadata]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,7 +116,10 @@ class RebalanceListener:
 
 
 class Assigner(Protocol):
-    """The consumer as a membership sees it. Methods are called while the `PollGate` is held."""
+    """The consumer as a membership sees it. The coroutines run as changes of the `PollGate`."""
+
+    identity: MemberIdentity
+    """The identity for commits. It outlasts the membership, so that the coordinator rejects late ones."""
 
     @property
     def owned(self) -> Sequence[TopicPartition]:
@@ -112,88 +131,114 @@ class Assigner(Protocol):
     async def lose(self) -> None:
         """Drop all partitions without committing."""
 
-    async def assign(self, partitions: Sequence[TopicPartition]) -> None:
+    async def assign(self, partitions: Sequence[TopicPartition], committed: Committed) -> None:
         """Add partitions, starting at their committed offsets."""
 
-
-class PollGate:
-    """Synchronizes rebalances with the application, which passes the gate on every poll."""
-
-    def __init__(self, wake: Callable[[], None], max_poll_interval_ms: int) -> None:
-        """`wake` makes pending polls pass the gate."""
-        self.polls = 0
-        """The number of polls so far."""
-        self.waiting = 0
-        """The number of polls that are waiting for records."""
-        self._wake = wake
-        self._max_poll_seconds = max_poll_interval_ms / 1000
-        self._arrival: asyncio.Future[None] | None = None
-        self._passage: asyncio.Future[None] | None = None
-        self._seen_polls = 0
-        self._seen_at = asyncio.get_running_loop().time()
-
-    @property
-    def is_wanted(self) -> bool:
-        """Whether a poll must call `pass_by` before returning records."""
-        return self._passage is not None or (self._arrival is not None and not self._arrival.done())
-
-    @property
-    def is_overdue(self) -> bool:
-        """Whether `max_poll_interval_ms` has passed without a poll. Must be checked regularly."""
-        now = asyncio.get_running_loop().time()
-        if self.waiting or self.polls != self._seen_polls:
-            self._seen_polls, self._seen_at = self.polls, now
-        return now - self._seen_at > self._max_poll_seconds
-
-    async def pass_by(self) -> None:
-        """Let a pending assignment change run, and wait for it."""
-        while self.is_wanted:
-            if self._arrival is not None and not self._arrival.done():
-                self._arrival.set_result(None)
-            if self._passage is None:
-                return
-            await asyncio.shield(self._passage)
-
-    async def await_poll(self) -> None:
-        """Wait for the next poll."""
-        self._arrival = asyncio.get_running_loop().create_future()
-        self._wake()
-        try:
-            await self._arrival
-        finally:
-            self._arrival = None
-
-    async def __aenter__(self) -> None:
-        """Wait up to `max_poll_interval_ms` for a poll, and block polls until exit."""
-        loop = asyncio.get_running_loop()
-        self._passage = loop.create_future()
-        try:
-            async with asyncio.timeout(self._max_poll_seconds):
-                await self.await_poll()
-        except TimeoutError:
-            pass
-        except BaseException:
-            self._open()
-            raise
-
-    async def __aexit__(self, *exception: object) -> None:
-        self._open()
-
-    def _open(self) -> None:
-        passage, self._passage = self._passage, None
-        if passage is not None and not passage.done():
-            passage.set_result(None)
+    def report(self, error: KafkaError) -> None:
+        """Have the next poll raise an error."""
 
 
-class Membership(Protocol):
-    """A group protocol implementation."""
+class Membership(ABC):
+    """A member of a group. Heartbeats, rebalances and the poll timeout are separate tasks, so none delays another."""
 
-    @property
-    def identity(self) -> MemberIdentity:
-        """The current member id and epoch."""
+    def __init__(
+        self, link: CoordinatorLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
+    ) -> None:
+        self.removal: KafkaError | None = None
+        """Why the member is out of the group, until a poll has dropped its partitions."""
+        self._link = link
+        self._settings = settings
+        self._topics = sorted(set(topics))
+        self._assigner = assigner
+        self._gate = gate
+
+    @abstractmethod
+    async def _send_heartbeats(self) -> None:
+        """Keep the session alive. Raises one of `REMOVALS`."""
+
+    @abstractmethod
+    async def _follow_assignments(self) -> None:
+        """Apply each new assignment through the gate. Raises one of `REMOVALS`."""
+
+    @abstractmethod
+    async def _send_leave(self, *, is_closing: bool) -> None:
+        """Ask the coordinator to remove the member, ignoring the response's error code."""
+
+    @abstractmethod
+    def _reset(self, removal: KafkaError) -> None:
+        """Prepare to join again."""
 
     async def run(self) -> None:
-        """Stay in the group until cancelled. Raises fatal errors."""
+        """Stay in the group until cancelled, and join again after a removal. Raises `FencedInstanceId`."""
+        while True:
+            try:
+                await race(self._send_heartbeats(), self._follow_assignments(), self._gate.wait_overdue())
+                is_overdue = True
+                removal: KafkaError = UnknownMemberId(
+                    f"the consumer left group {self._link.key} because it did not poll for max_poll_interval_ms "
+                    f"({self._settings.max_poll_interval_ms}); poll more often or raise that setting"
+                )
+            except REMOVALS as error:
+                is_overdue = False
+                removal = type(error)(f"the consumer was removed from group {self._link.key}: {error}")
+            _log.warning("%s", removal)
+            self.removal = removal
+            lost = self._gate.submit(self._lose)
+            if is_overdue:
+                await self.leave(is_closing=False)
+            await lost
+            if isinstance(removal, FencedInstanceId):
+                raise removal
+            self._reset(removal)
 
-    async def leave(self) -> None:
-        """Leave the group, ignoring the response's error code."""
+    async def _lose(self) -> None:
+        await self._assigner.lose()
+        if not isinstance(self.removal, FencedInstanceId):
+            self.removal = None
+
+    async def leave(self, *, is_closing: bool = True) -> None:
+        """Leave the group, if the coordinator can be reached soon."""
+        with suppress(KafkaError, TimeoutError):
+            async with asyncio.timeout(LEAVE_TIMEOUT_SECONDS):
+                await self._send_leave(is_closing=is_closing)
+
+    async def _fetch_committed(self, partitions: Sequence[TopicPartition]) -> Committed:
+        """Look up the offsets of new partitions. Polls go on meanwhile, since an open transaction can delay this."""
+        attempt = 0
+        while partitions:
+            try:
+                await self._link.cluster.load_topics(partition.topic for partition in partitions)
+                return await fetch_committed(self._link, partitions)
+            except KafkaError as error:
+                attempt += 1
+                await self._back_off(error, attempt)
+        return {}
+
+    async def _back_off(self, error: KafkaError, attempt: int) -> None:
+        """Wait before a retry, or raise a removal. Errors that need attention go to the next poll."""
+        if isinstance(error, REMOVALS):
+            raise error
+        try:
+            await self._link.pause_after(error, attempt)
+        except KafkaError:
+            self._assigner.report(error)
+            await asyncio.sleep(self._link.cluster.retry_delay_seconds(attempt))
+
+
+async def race(*coroutines: Coroutine[Any, Any, object]) -> None:
+    """Run coroutines until the first ends, then cancel the others. Raises the exception of any that failed."""
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        errors = [task.exception() for task in tasks if not task.cancel() and not task.cancelled()]
+    for error in errors:
+        if error is not None:
+            raise error
+
+
+async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
+    """Wait until the event is set or the time has passed."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

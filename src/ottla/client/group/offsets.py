@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
@@ -57,8 +56,6 @@ class MemberIdentity:
     instance_id: str | None = None
 
 
-cached_identity: Final = lru_cache(MemberIdentity)
-"""Without auto-commit, every poll reads the identity, and a frozen dataclass is slow to construct."""
 NON_MEMBER: Final = MemberIdentity()
 CommitResults = dict[TopicPartition, "KafkaError | None"]
 
