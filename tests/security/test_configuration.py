@@ -19,6 +19,7 @@ from ottla.testing.cluster import running_broker
 from tests.security.support import PASSWORD, PLAIN_JAAS, SASL, TLS, TLS_LISTENER, asynchronous, login, principal
 
 PLAIN = LOGIN_MODULES["PLAIN"]
+MUTUAL = TLS | {"ssl.client.auth": "required"}
 PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
     f"config.providers.{name}.class": f"org.apache.kafka.common.config.provider.{name}ConfigProvider"
     for name in ("File", "EnvVar", "Directory")
@@ -73,6 +74,25 @@ async def test_what_cannot_be_enforced_fails_startup_by_name(settings, message):
 )
 def test_a_custom_class_that_no_listener_uses_only_warns(settings, name):
     assert BrokerConfig.from_properties(settings | {name: "com.X"}).warnings == [f"without effect here: {name}"]
+
+
+@pytest.mark.parametrize("secret", ["x-${env:A}", "${file:/a:b}!", "${A:-x}", "${a.b}", "x-$SECRET", "$SECRET-x"])
+def test_a_placeholder_inside_a_secret_draws_a_warning(secret):
+    jaas = f'{PLAIN} required user_a="{secret}";'
+    for name, warnings in (
+        (PLAIN_JAAS, BrokerConfig.from_properties(SASL | {PLAIN_JAAS: jaas}).warnings),
+        ("ssl.key.password", BrokerConfig.from_properties(MUTUAL | {"ssl.key.password": secret}).warnings),
+        ("sasl.jaas.config", ClientProperties(login(password=secret)).warnings),
+    ):
+        (warning,) = warnings
+        assert warning.startswith(f"{name}: an unresolved placeholder")
+        assert secret not in warning
+
+
+def test_a_resolved_placeholder_or_a_dollar_sign_draws_no_warning(monkeypatch):
+    monkeypatch.setenv("PART", "x")
+    for secret in ("a-${EnvVar:PART}", "pa$$w0rd$"):
+        assert BrokerConfig.from_properties(MUTUAL | PROVIDERS | {"ssl.key.password": secret}).warnings == []
 
 
 def test_a_security_setting_that_applies_to_no_listener_is_reported():

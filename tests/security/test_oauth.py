@@ -9,6 +9,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
+from ottla._version import __version__
 from ottla.client import ConnectionSettings
 from ottla.client.errors import ConnectionLost
 from ottla.client.properties import ClientProperties
@@ -19,6 +20,7 @@ from ottla.server import StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import SASL, asynchronous, connected, create_token, login, principal
+from tests.support.polling import until
 
 KEYS = {"RS256": rsa.generate_private_key(65537, 2048), "ES256": ec.generate_private_key(ec.SECP256R1())}
 UNSIGNED = SASL | {
@@ -43,6 +45,7 @@ class Handler(BaseHTTPRequestHandler):
         self.reply(status, {"access_token": self.server.token(sub="app"), "expires_in": 600})
 
     def reply(self, status, document):
+        self.server.agents.add(self.headers["User-Agent"])
         self.server.requests.append(self.command)
         self.send_response(status)
         self.end_headers()
@@ -56,7 +59,7 @@ class Provider(HTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
         self.clock, self.published, self.requests, self.status = ManualClock(START_WALL_MS), ["RS256"], [], 200
-        self.failures, self.other_keys = [], []
+        self.failures, self.other_keys, self.agents = [], [], set()
         self.url = f"http://127.0.0.1:{self.server_port}/"
 
     def token(self, algorithm="RS256", key=None, kid=None, **claims):
@@ -140,6 +143,26 @@ async def test_key_rotation_and_provider_outage(provider):
         provider.status = 200
         running.advance(11)
         assert not await is_accepted(running, provider.token())
+
+
+@asynchronous
+async def test_keys_are_refreshed_and_retried_without_logins(provider, caplog):
+    caplog.set_level("INFO", "ottla")
+
+    def logs(text):
+        running.advance(1)
+        return text in caplog.text
+
+    async with provider.broker() as running:
+        provider.published, provider.failures = ["ES256"], [503, 503]
+        running.advance(3599)
+        assert provider.requests == ["GET"]
+        await until(lambda: logs("fetched the key set again"))
+        assert (len(provider.requests), caplog.text.count("keeping the cached keys")) == (4, 1)
+        provider.status = 503
+        assert await is_accepted(running, provider.token("ES256"))
+        assert not await is_accepted(running, provider.token())
+    assert provider.agents == {f"ottla/{__version__}"}
 
 
 @pytest.mark.parametrize("name", ["expected.issuer", "expected.audience", "jwks.endpoint.url"])

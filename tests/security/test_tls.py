@@ -3,8 +3,12 @@
 import asyncio
 import os
 import random
+import socket
 import ssl
 import threading
+import time
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -16,6 +20,7 @@ from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client.errors import ConnectionLost
 from ottla.config.values import ConfigError
+from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.fetch import FetchResponse
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
 from ottla.security.tls.contexts import client_context
@@ -269,3 +274,27 @@ def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
             await room.close()
 
     run(main())
+
+
+@asynchronous
+async def test_an_expired_client_certificate_cannot_resume_a_session(monkeypatch):
+    context = client_context(TRUST | key_store(ALICE) | {"ssl.enabled.protocols": "TLSv1.2"})
+
+    def ask(address, session):
+        host, port = address.split(":")
+        plain = socket.create_connection((host, int(port)), timeout=30)
+        with suppress(OSError), context.wrap_socket(plain, server_hostname=host, session=session) as connection:
+            connection.sendall(frame(ApiVersionsRequest(), 0, 1))
+            if connection.recv(65536):
+                outcome = connection.session, connection.session_reused
+                connection.unwrap().close()
+                return outcome
+        return None
+
+    async with running_broker(TLS | {"ssl.client.auth": "required"}) as running:
+        session, _ = await asyncio.to_thread(ask, running.address, None)
+        session, is_resumed = await asyncio.to_thread(ask, running.address, session)
+        assert is_resumed
+        later = SimpleNamespace(time=lambda: time.time() + 366 * 86400, monotonic=time.monotonic)
+        monkeypatch.setattr("ottla.security.tls.server.time", later)
+        assert await asyncio.to_thread(ask, running.address, session) is None

@@ -26,7 +26,7 @@ from ottla.client.property_rules import REGISTRY_PREFIX, superseded_by, why_unus
 from ottla.client.validation import conform
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
-from ottla.config.redaction import STRAY_LINE, may_be_secret
+from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.model import IsolationLevel
 
@@ -338,6 +338,7 @@ class ClientProperties:
         if protocol and protocol != texts["security.protocol"].upper():
             self.warnings.append(f"{protocol}:// has no effect with security.protocol={texts['security.protocol']}")
         self.warnings += dict.fromkeys(_describe_unknown(name) for name in texts if name not in PROPERTIES)
+        self.warnings += placeholder_warnings(texts)
         self._unlogged = iter(self.warnings)
         self._values = {name: _parse(name, text) for name, text in texts.items() if name in PROPERTIES}
 

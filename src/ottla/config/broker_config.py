@@ -26,7 +26,7 @@ from ottla.config.environment import environment_properties
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
 from ottla.config.listeners import JAFKA, OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
-from ottla.config.redaction import without_value
+from ottla.config.redaction import placeholder_warnings, without_value
 from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError, Value
@@ -119,6 +119,7 @@ class BrokerConfig:
         if ignored := ignored_settings(properties, config.listeners):  # one line, since a Kafka file has many
             warnings.append(f"without effect here: {', '.join(ignored)}")
         config._check_consistency()
+        warnings.extend(placeholder_warnings(raw))
         return config
 
     def with_changes(self, changes: Mapping[str, str]) -> BrokerConfig:

@@ -1,9 +1,9 @@
-"""Keep misplaced secrets out of messages."""
+"""Keep misplaced secrets out of messages, and notice secrets that were never filled in."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
@@ -11,6 +11,9 @@ STRAY_LINE: Final = (
     "a line that may be a password or base64 is not a setting; end each line of a multi-line value with a backslash"
 )
 _SECRET_NAME: Final = r"(?i)password|secret|jaas\.config|user\.info|auth\.token"
+_OTHER_SECRET_NAME: Final = r"passphrase|initial\.users|cluster\.database|keystore\.key"
+_PLACEHOLDER: Final = r'\$\{(?!\w+\})[^}]+\}|(?<=[^"=:])\$[A-Z][A-Z0-9_]{3,}\b|\$[A-Z][A-Z0-9_]{3,}[^\w"\],;]'
+"""Without `${NAME}` and a whole `$NAME`, which `syntax_warnings` reports in any setting."""
 _PRIVATE_KEY: Final = (
     r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|\Z)"
     # Without those lines: the base64 of a DER key or store, or of a whole PEM file as in a Kubernetes secret.
@@ -23,6 +26,13 @@ def may_be_secret(key: str) -> bool:
     return re.fullmatch(r"[A-Za-z]+(\.[\w-]*)+|[A-Za-z]+([._-]+[A-Za-z]+)+|[a-z]{1,12}", key) is None or (
         key.startswith("eyJ")  # a JSON Web Token
     )
+
+
+def placeholder_warnings(properties: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each secret that still contains a placeholder after config providers have run."""
+    for name, text in properties.items():
+        if "$" in text and re.search(f"{_SECRET_NAME}|{_OTHER_SECRET_NAME}", name) and re.search(_PLACEHOLDER, text):
+            yield f"{name}: an unresolved placeholder is part of the secret, as plain text; check config.providers"
 
 
 def hide_private_keys(text: str) -> str:

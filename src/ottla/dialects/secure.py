@@ -47,6 +47,9 @@ class SecureListeners:
         broker = self._broker
         store = MetadataCredentials(broker.metadata, broker.clock)
         mechanisms = await asyncio.to_thread(load_mechanisms, broker.config, listener.name, store, broker.clock)
+        for mechanism in mechanisms.values():
+            if mechanism.start is not None:
+                mechanism.start(broker.timers)
         self.sasl[listener.name] = SaslDialect(kafka, mechanisms, self._sasl_workers)
         return self.sasl[listener.name]
 

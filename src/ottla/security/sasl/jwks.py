@@ -7,15 +7,17 @@ import logging
 import threading
 import time
 from base64 import urlsafe_b64decode
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPException
 from socket import gaierror
 from ssl import SSLContext
 from typing import Any, Final
 from urllib.error import HTTPError, URLError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
-from ottla.clock import Clock
+from ottla._version import __version__
+from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
 
@@ -23,8 +25,12 @@ JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
 FETCH_TIMEOUT_SECONDS: Final = 10.0
 WAIT_SECONDS: Final = 2.0
 """How long after a refresh begins logins wait for it. Later ones use the cached keys."""
+CHECK_SECONDS: Final = 0.5
+"""How often the timer looks again while a refresh is due or running."""
 MAX_DOCUMENT_BYTES: Final = 1024 * 1024
 MIN_RSA_BITS: Final = 2048
+_HEADERS: Final = {"User-Agent": f"ottla/{__version__}", "Accept": "application/json, */*"}
+"""Common gateways block urllib's own user agent."""
 _PUBLIC_MEMBERS: Final = ("kid", "kty", "alg", "n", "e", "crv", "x", "y")
 
 Jwk = dict[str, Any]
@@ -37,7 +43,7 @@ class _Unavailable(ConfigError):
 
 
 class SigningKeys:
-    """A key set that is refreshed when it is stale or lacks a token's key. Thread-safe and blocking."""
+    """A key set that is refreshed periodically, and when it lacks a token's key. Thread-safe and blocking."""
 
     def __init__(self, config: BrokerConfig, clock: Clock, tls: SSLContext | None) -> None:
         """Fetch the keys. Raises `ConfigError`."""
@@ -55,6 +61,7 @@ class SigningKeys:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
         self._wait_until = 0.0
+        self._is_failing = False
         self._keys = self._first_fetch()
         self._fetched_at = self._retry_at = clock.monotonic()
         if not self._keys:
@@ -63,29 +70,46 @@ class SigningKeys:
     def find(self, key_id: str | None) -> list[Jwk]:
         """Return the keys with this id, or all keys for a token that names none."""
         if self._clock.monotonic() - self._fetched_at >= self._max_age or not self._matching(key_id):
-            self._await_refresh()
+            self._start_refresh(self._retry_at, is_periodic=False).join(max(0.0, self._wait_until - time.monotonic()))
         return self._matching(key_id)
+
+    def keep_fresh(self, timers: Timers) -> None:
+        """Refresh the keys from now on without logins, so that an outage finds recent ones. Does not block."""
+        now = self._clock.monotonic()
+        due_at = max(self._fetched_at + self._max_age, self._retry_at if self._is_failing else 0.0)
+        if now >= due_at:
+            self._start_refresh(due_at, is_periodic=True)
+        timers.call_at(max(due_at, now + CHECK_SECONDS), partial(self.keep_fresh, timers))
 
     def _matching(self, key_id: str | None) -> list[Jwk]:
         return [key for key in self._keys if key_id is None or key.get("kid") == key_id]
 
-    def _await_refresh(self) -> None:
+    def _start_refresh(self, not_before: float, *, is_periodic: bool) -> threading.Thread:
+        """Start a refresh unless one is running or it is too early. Returns the latest one."""
         with self._lock:
-            if self._thread is None or (not self._thread.is_alive() and self._clock.monotonic() >= self._retry_at):
+            if self._thread is None or (not self._thread.is_alive() and self._clock.monotonic() >= not_before):
                 # A daemon thread, so that an unresponsive provider cannot delay shutdown.
-                self._thread = threading.Thread(target=self._refresh, name="ottla-jwks", daemon=True)
+                self._thread = threading.Thread(
+                    target=self._refresh, args=(is_periodic,), name="ottla-jwks", daemon=True
+                )
                 self._wait_until = time.monotonic() + WAIT_SECONDS
                 self._thread.start()
-            thread = self._thread
-        thread.join(max(0.0, self._wait_until - time.monotonic()))
+            return self._thread
 
-    def _refresh(self) -> None:
+    def _refresh(self, is_periodic: bool) -> None:
         previous = self._keys
         try:
             self._keys = self._fetch()
-            self._fetched_at = self._clock.monotonic()
         except ConfigError as error:
-            _log.warning("%s; keeping the cached keys", error)
+            if not self._is_failing:
+                _log.warning("%s; keeping the cached keys and retrying", error)
+            self._is_failing = True
+        else:
+            if self._is_failing:
+                _log.info("%s: fetched the key set again", JWKS_URL)
+            self._fetched_at, self._is_failing = self._clock.monotonic(), False
+            if is_periodic:  # it must not delay the refresh for a new key id
+                return
         # Back off while nothing changes, so that invented key ids cannot flood the provider.
         self._backoff = min(2 * self._backoff, self._max_backoff) if self._keys == previous else self._min_backoff
         self._retry_at = self._clock.monotonic() + self._backoff
@@ -105,7 +129,9 @@ class SigningKeys:
 
     def _fetch(self) -> list[Jwk]:
         try:
-            with urlopen(self._url, timeout=FETCH_TIMEOUT_SECONDS, context=self._tls) as response:
+            with urlopen(
+                Request(self._url, headers=_HEADERS), timeout=FETCH_TIMEOUT_SECONDS, context=self._tls
+            ) as response:
                 if self._url.lower().startswith("https:") and not response.url.lower().startswith("https:"):
                     raise OSError("redirected from HTTPS to an unencrypted URL")
                 document = response.read(MAX_DOCUMENT_BYTES)

@@ -47,7 +47,7 @@ class SignedTokenValidator:
                     f"to accept any {claim}, set sasl.oauthbearer.allow.unverified.{claim}=true"
                 )
         has_tls_options = any(name.startswith("ssl.") for name in jaas_options)
-        self._keys = SigningKeys(config, clock, client_context(jaas_options) if has_tls_options else None)
+        self.keys = SigningKeys(config, clock, client_context(jaas_options) if has_tls_options else None)
 
     def __call__(self, token: str) -> Identity:
         try:
@@ -65,7 +65,7 @@ class SignedTokenValidator:
             raise InvalidToken("it is not signed with a public-key algorithm")
         if "crit" in header:
             raise InvalidToken("it requires an unsupported extension")
-        for key in self._keys.find(header.get("kid")):
+        for key in self.keys.find(header.get("kid")):
             if key.get("alg", algorithm) != algorithm or (
                 algorithm in _CURVES and key.get("crv") != _CURVES[algorithm]
             ):

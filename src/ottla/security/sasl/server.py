@@ -7,13 +7,13 @@ import re
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from ottla.clock import Clock
+from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas
 from ottla.security.sasl.exchange import ServerExchange
-from ottla.security.sasl.oauthbearer import OAuthBearerServer, TokenValidator
+from ottla.security.sasl.oauthbearer import OAuthBearerServer
 from ottla.security.sasl.plain import PlainServer
 from ottla.security.sasl.scram import HASHES, CredentialStore, ScramServer
 
@@ -25,6 +25,8 @@ class ServerMechanism(NamedTuple):
 
     new_exchange: Callable[[], ServerExchange]
     max_session_ms: int
+    start: Callable[[Timers], None] | None = None
+    """Starts its background work. Call it on the event loop."""
 
 
 def load_mechanisms(
@@ -34,21 +36,15 @@ def load_mechanisms(
     names = config.for_listener(listener).items("sasl.enabled.mechanisms")
     for name in names:
         jaas.check_mechanism("sasl.enabled.mechanisms", name)
-    mechanisms = {}
-    for name in sorted(names):
-        scoped = config.for_listener(listener, name)
-        factory = _exchange_factory(scoped, listener, name, store, clock)
-        mechanisms[name] = ServerMechanism(factory, scoped.integer("connections.max.reauth.ms"))
-    return mechanisms
+    return {name: _load(config.for_listener(listener, name), listener, name, store, clock) for name in sorted(names)}
 
 
-def _exchange_factory(
-    config: BrokerConfig, listener: str, mechanism: str, store: CredentialStore, clock: Clock
-) -> Callable[[], ServerExchange]:
+def _load(config: BrokerConfig, listener: str, mechanism: str, store: CredentialStore, clock: Clock) -> ServerMechanism:
+    max_session_ms = config.integer("connections.max.reauth.ms")
     setting = f"listener.name.{listener}.{mechanism}.sasl.jaas.config".lower()
     options = _jaas_options(config, setting, listener, mechanism)
     if mechanism in HASHES:
-        return lambda: ScramServer(mechanism, store)
+        return ServerMechanism(lambda: ScramServer(mechanism, store), max_session_ms)
     if options is None:
         raise ConfigError(
             f"{setting}: {mechanism} requires an entry for {jaas.LOGIN_MODULES[mechanism]}, "
@@ -59,9 +55,8 @@ def _exchange_factory(
         if not users:
             _log.warning('%s: nobody can log in with PLAIN; add options of the form user_NAME="PASSWORD"', setting)
         server = PlainServer(users)
-        return lambda: server
-    validator = _token_validator(config, listener, options, clock)
-    return lambda: OAuthBearerServer(validator)
+        return ServerMechanism(lambda: server, max_session_ms)
+    return _load_oauthbearer(config, listener, options, clock, max_session_ms)
 
 
 def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: str) -> Mapping[str, str] | None:
@@ -125,16 +120,20 @@ def checks_signatures(config: BrokerConfig) -> bool:
     return bool(expects_signatures) and not handler.endswith("UnsecuredValidatorCallbackHandler")
 
 
-def _token_validator(config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock) -> TokenValidator:
+def _load_oauthbearer(
+    config: BrokerConfig, listener: str, options: Mapping[str, str], clock: Clock, max_session_ms: int
+) -> ServerMechanism:
     from ottla.security.sasl.jwt_validation import SignedTokenValidator, UnsignedTokenValidator
 
     if checks_signatures(config):
         if unused := [name for name in options if name.startswith("unsecuredValidator")]:
             _log.warning("sasl.jaas.config: listener %s ignores %s for signed tokens", listener, ", ".join(unused))
-        return SignedTokenValidator(config, options, clock)
+        signed = SignedTokenValidator(config, options, clock)
+        return ServerMechanism(lambda: OAuthBearerServer(signed), max_session_ms, signed.keys.keep_fresh)
     _log.warning(
         "listener %s accepts unsigned OAUTHBEARER tokens, so anyone can log in as any user; "
         "set sasl.oauthbearer.jwks.endpoint.url outside development",
         listener,
     )
-    return UnsignedTokenValidator(options, clock)
+    unsigned = UnsignedTokenValidator(options, clock)
+    return ServerMechanism(lambda: OAuthBearerServer(unsigned), max_session_ms)

@@ -87,6 +87,8 @@ class ServerTls:
         certificate = connection.getpeercert(binary_form=True)
         if certificate is None:
             return None
+        if connection.session_reused:
+            _check_resumable(connection)
         check_client_usage(certificate)
         return None if self._listener.uses_sasl else self._mapper.principal(distinguished_name(certificate))
 
@@ -138,6 +140,13 @@ def _check_validity(certificate: x509.Certificate) -> None:
     """Use real time, as clients do. A start date in the future is tolerated: the issuer's clock may be ahead."""
     if certificate.not_valid_after_utc < datetime.now(UTC):
         raise ConfigError(f"{KEYSTORE_LOCATION}: the certificate expired at {certificate.not_valid_after_utc}")
+
+
+def _check_resumable(connection: ssl.SSLObject) -> None:
+    """OpenSSL verifies nothing when TLS 1.2 resumes by session id, and Python cannot turn its session cache off."""
+    expiry = str((connection.getpeercert() or {})["notAfter"])
+    if ssl.cert_time_to_seconds(expiry) < time.time():
+        raise ValueError(f"the client's certificate expired at {expiry}, so it cannot resume its session")
 
 
 def _fingerprint(properties: Mapping[str, str]) -> list[object]:
