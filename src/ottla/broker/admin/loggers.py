@@ -23,7 +23,8 @@ MODULES: Final = (
     "ottla.broker.coordinators",
     "ottla.broker.groups.classic.rebalance",
     "ottla.broker.groups.consumer.service",
-    "ottla.broker.groups.modern.service",
+    "ottla.broker.groups.member_log",
+    "ottla.broker.groups.offset_commits",
     "ottla.broker.groups.shard",
     "ottla.broker.groups.share.offsets",
     "ottla.broker.groups.streams.service",
@@ -103,7 +104,7 @@ MODULES: Final = (
 ALIASES: Final = {
     "ottla.broker.groups.consumer_sessions": "ottla.broker.groups.consumer.service",
     "ottla.broker.groups.coordinator": "ottla.broker.runtime.shards",
-    "ottla.broker.groups.offset_commits": "ottla.broker.runtime.shards",
+    "ottla.broker.groups.modern.service": "ottla.broker.groups.member_log",
     "ottla.broker.groups.rebalance": "ottla.broker.groups.classic.rebalance",
     "ottla.broker.leadership": "ottla.cluster.control.leadership",
     "ottla.broker.transactions.markers": "ottla.broker.runtime.shards",

@@ -6,6 +6,7 @@ once durable.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -36,6 +37,9 @@ from ottla.model import ZERO_TOPIC_ID, ProducerIdentity, TopicPartition
 from ottla.protocol.internal.framing import CoordinatorRecord
 
 MINUTE_MS: Final = 60_000
+_log = logging.getLogger(__name__)
+
+MAX_LOGGED_TOPICS: Final = 20
 RECORDS_PER_BATCH: Final = 5_000
 """The most tombstones per batch during cleanup."""
 
@@ -189,24 +193,47 @@ class OffsetCommits:
     def _delete_expired(self) -> None:
         retention_ms = self._services.integer("offsets.retention.minutes") * MINUTE_MS
         rule = ExpiryRule(retention_ms, self._services.clock.wall_ms())
-        self._write_tombstones(
-            [record for group in self._shard.groups.values() for record in self._expired(group, rule)]
-        )
+        found = [(group, self._expired_offsets(group, rule)) for group in self._shard.groups.values()]
+        try:
+            self._write_tombstones([record for group, expired in found for record in self._tombstones(group, expired)])
+        finally:  # some batches may have been written before an error
+            for group, expired in found:
+                self._log_expiry(group, expired)
 
-    def _expired(self, group: Group, rule: ExpiryRule) -> list[CoordinatorRecord]:
-        offsets, group_id = self._shard.offsets, group.group_id
-        expired = [
+    def _expired_offsets(self, group: Group, rule: ExpiryRule) -> list[TopicPartition]:
+        return [
             partition
-            for partition, committed in offsets.expirable(group_id)
+            for partition, committed in self._shard.offsets.expirable(group.group_id)
             if not group.is_subscribed_to(partition.topic)
             and (start_ms := group.retention_start_ms(committed.commit_timestamp_ms)) is not None
             and rule.is_over(committed, start_ms)
         ]
+
+    def _tombstones(self, group: Group, expired: Sequence[TopicPartition]) -> list[CoordinatorRecord]:
+        offsets, group_id = self._shard.offsets, group.group_id
         records = [offset_tombstone(group_id, partition) for partition in expired]
         may_expire = group.is_empty and group.group_type is not GroupType.SHARE
         if may_expire and len(expired) == len(offsets.partitions_of(group_id)):
             records += group.tombstones()
         return records
+
+    def _log_expiry(self, group: Group, expired: Sequence[TopicPartition]) -> None:
+        group_id = group.group_id
+        if expired and (deleted := set(expired).difference(self._shard.offsets.partitions_of(group_id))):
+            topics = sorted({partition.topic for partition in deleted})
+            listed = ",".join(topics[:MAX_LOGGED_TOPICS]) + ",..." * (len(topics) > MAX_LOGGED_TOPICS)
+            cause = "the group had no members" if group.is_empty else "no member subscribed to their topics"
+            _log.info(
+                "committed offsets expired",
+                extra={
+                    "group": group_id,
+                    "partitions": len(deleted),
+                    "topics": listed,
+                    "reason": f"{cause}, and offsets.retention.minutes has passed",
+                },
+            )
+        if group_id not in self._shard.groups:
+            _log.info("deleted a group without members or offsets", extra={"group": group_id})
 
     def _write_tombstones(self, records: list[CoordinatorRecord]) -> None:
         """Append records in batches that fit into a segment, removing them from the list. Raises `KafkaError`."""

@@ -111,6 +111,10 @@ class ClassicMember:
     session: Deadline | None = None
 
     @property
+    def instance_id(self) -> str | None:
+        return self.group_instance_id
+
+    @property
     def is_awaiting_join(self) -> bool:
         return self.join_reply is not None
 

@@ -32,6 +32,7 @@ from ottla.broker.groups.classic.requests import (
     SyncReply,
     SyncRequest,
 )
+from ottla.broker.groups.member_log import NEW_MEMBER, TIMEOUTS, log_join, log_leave, replacing
 from ottla.broker.groups.shard import GroupShard
 from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
@@ -143,7 +144,8 @@ class ClassicProtocol:
         group = self._new_group(request.group_id) if found is None else found
         assert isinstance(group, ClassicGroup)
         if not self._has_capacity(group, request.member_id):
-            group.remove(request.member_id)
+            if (member := group.remove(request.member_id)) is not None:
+                log_leave(group.group_id, group.group_type, member, "the group has reached group.max.size")
             raise GroupMaxSizeReached
         if found is None:
             self._shard.commit([group.record({})])  # even if the first member is rejected, as in Kafka
@@ -195,6 +197,9 @@ class ClassicProtocol:
         elif group.state is ClassicState.STABLE and is_unchanged and not is_leader:
             reply(self._generation(group, member, is_leader=False))
         else:
+            if group.can_rebalance():  # otherwise it only follows a rebalance that has begun
+                reason = "the leader asked for a rebalance" if is_unchanged else "its metadata changed"
+                log_join(group.group_id, group.group_type, member, reason, request.reason)
             self._update_member(member, request, reply)
             self._maybe_prepare_rebalance(group, f"member {member.member_id} rejoined")
 
@@ -213,6 +218,7 @@ class ClassicProtocol:
         if group.state is ClassicState.PREPARING_REBALANCE and group.previous_state is ClassicState.EMPTY:
             group.has_new_member = True
         group.add(member, request.protocol_type)
+        log_join(group.group_id, group.group_type, member, NEW_MEMBER, request.reason)
         self._start_session(group, member, NEW_MEMBER_JOIN_TIMEOUT_MS)
         self._maybe_prepare_rebalance(group, f"member {member_id} joined")
 
@@ -229,8 +235,10 @@ class ClassicProtocol:
     ) -> None:
         """Handle a restarted static member, without a rebalance if possible (KIP-345)."""
         assert request.group_instance_id is not None
-        old_leader = group.leader
+        old_leader, old_id = group.leader, group.static_members[request.group_instance_id]
         member = group.replace_static_member(request.group_instance_id, member_id)
+        restarted = replace(member, client_id=request.client_id, client_host=request.client_host)
+        log_join(group.group_id, group.group_type, restarted, replacing(old_id), request.reason)
         self._update_member(member, request, reply)
         self._start_session(group, member, member.session_timeout_ms)
         if group.state is not ClassicState.STABLE:
@@ -333,8 +341,7 @@ class ClassicProtocol:
             group.join_deadline.cancel()
         for member in list(group.members.values()):
             if not member.is_awaiting_join and member.group_instance_id is None:
-                group.remove(member.member_id)
-                member.dismiss(UnknownMemberId())
+                _remove(group, member.member_id, TIMEOUTS["rejoin"])
         if not group.elect_leader() and group.members:
             self._end_joining_in(group, group.rebalance_timeout_ms)  # wait for the static members' sessions
             return
@@ -435,9 +442,7 @@ class ClassicProtocol:
         if not group.is_in(ClassicState.COMPLETING_REBALANCE, ClassicState.STABLE) or not group.pending_syncs:
             return
         for member_id in list(group.pending_syncs):
-            member = group.remove(member_id)
-            if member is not None:
-                member.dismiss(UnknownMemberId())
+            _remove(group, member_id, TIMEOUTS["sync"])
         self.prepare_rebalance(group, "members did not send SyncGroup in time")
 
     # -- Heartbeat ------------------------------------------------------------------------------------------------
@@ -480,9 +485,7 @@ class ClassicProtocol:
             member_id = group.static_members[leaving.group_instance_id]
         elif member_id not in group.pending_joins:
             group.check_member(member_id, leaving.group_instance_id)
-        member = group.remove(member_id)
-        if member is not None:
-            member.dismiss(UnknownMemberId())
+        _remove(group, member_id, leaving.cause, leaving.reason)
 
     def _after_removal(self, group: ClassicGroup, reason: str) -> None:
         if group.is_in(ClassicState.STABLE, ClassicState.COMPLETING_REBALANCE):
@@ -501,9 +504,7 @@ class ClassicProtocol:
         """Remove a member whose session expired, unless it is waiting for a response."""
         if member.is_awaiting_response or group.members.get(member.member_id) is not member:
             return
-        _log.info("removing timed-out member", extra={"group": group.group_id, "member": member.member_id})
-        group.remove(member.member_id)
-        member.dismiss(UnknownMemberId())
+        _remove(group, member.member_id, TIMEOUTS["session"])
         self._after_removal(group, f"the session of member {member.member_id} expired")
 
     def _expire_pending_join(self, group: ClassicGroup, member_id: str) -> None:
@@ -514,3 +515,11 @@ class ClassicProtocol:
 
     def _now_ms(self) -> int:
         return self._services.clock.wall_ms()
+
+
+def _remove(group: ClassicGroup, member_id: str, reason: str, client_reason: str | None = None) -> None:
+    """Remove a member or an issued member id, and fail its waiting requests."""
+    member = group.remove(member_id)
+    if member is not None:
+        log_leave(group.group_id, group.group_type, member, reason, client_reason)
+        member.dismiss(UnknownMemberId())

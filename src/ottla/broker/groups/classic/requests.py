@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ottla.broker.groups.member_log import LEFT
 from ottla.errors import KafkaError
 
 NO_GENERATION = -1
@@ -44,6 +45,8 @@ class JoinRequest:
     """Whether a new member must rejoin with an issued member id (KIP-394)."""
     can_skip_assignment: bool = True
     """Whether a returning static leader supports skipping the assignment (KIP-814)."""
+    reason: str | None = None
+    """The client's own explanation, for the log (KIP-800)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +91,12 @@ class LeavingMember(NamedTuple):
 
     member_id: str
     group_instance_id: str | None
+    reason: str | None = None
+    """The client's own explanation, for the log (KIP-800)."""
+
+    @property
+    def cause(self) -> str:
+        return LEFT if self.member_id else "an administrator removed it"
 
 
 class LeaveOutcome(NamedTuple):

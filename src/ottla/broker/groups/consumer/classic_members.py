@@ -27,6 +27,8 @@ from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import advance
 from ottla.broker.groups.consumer.member import ClassicMember, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
+from ottla.broker.groups.group import GroupType
+from ottla.broker.groups.member_log import log_join, log_leave
 from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.membership import take_over_instance
@@ -77,6 +79,7 @@ class ClassicMembers:
             group.get_static_member(instance_id, request.member_id)
         draft = Draft(group)
         member_id = request.member_id or self._new_id(request)
+        reason = None if member_id in group.members else group.explain_join(member_id, instance_id)
         take_over_instance(draft, member_id, instance_id, is_classic=True)
         before = draft.group.member_or_new(member_id)
         try:
@@ -99,6 +102,8 @@ class ClassicMembers:
         if self._consumer.maybe_downgrade(draft) is None:
             self._consumer.commit(draft)
             self._expect_sync(group.group_id, member)
+        if reason is not None:
+            log_join(group.group_id, GroupType.CLASSIC, member, reason, request.reason)
         return JoinOutcome(
             member_id=member.member_id,
             generation_id=member.member_epoch,
@@ -158,15 +163,19 @@ class ClassicMembers:
     def leave(self, group: ConsumerGroup, leaving: Sequence[LeavingMember]) -> list[LeaveOutcome]:
         """Remove members of either protocol; administrators use this request too."""
         outcomes: list[LeaveOutcome] = []
-        removed: list[str] = []
+        removed: dict[str, tuple[ConsumerMember, LeavingMember]] = {}
         for one in leaving:
             try:
-                removed.append(_leaving_member(group, one).member_id)
+                member = _leaving_member(group, one)
+                removed[member.member_id] = member, one
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, None))
             except KafkaError as error:
                 outcomes.append(LeaveOutcome(one.member_id, one.group_instance_id, error))
         if removed:
-            self._consumer.remove(group, dict.fromkeys(removed))
+            self._consumer.remove_all(group, removed)
+        for member, one in removed.values():
+            protocol = GroupType.CLASSIC if member.is_classic else GroupType.CONSUMER
+            log_leave(group.group_id, protocol, member, one.cause, one.reason)
         return outcomes
 
 

@@ -28,6 +28,7 @@ from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_reco
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.member_log import log_join
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
 from ottla.broker.groups.modern.group import NEVER
 from ottla.broker.groups.modern.member import JOIN_EPOCH, MemberState
@@ -104,8 +105,11 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         if not beat.member_id:
             beat = replace(beat, member_id=format_uuid(UUID(self._services.new_uuid()).bytes))
         draft = self._draft_for(beat)
+        reason = draft.group.explain_join(beat.member_id, beat.instance_id) if beat.is_joining else None
         before, member = decide_heartbeat(draft, beat, self.heartbeat_context(beat.group_id))
         self.commit(draft)
+        if reason is not None:
+            log_join(beat.group_id, ConsumerGroup.TYPE, member, reason)
         self.start_session(beat.group_id, member)
         self.watch_revocation(beat.group_id, before, member)
         self._maybe_match_patterns(self.get(beat.group_id), beat.may_describe)
@@ -139,7 +143,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         leave(self, beat)
         return HeartbeatOutcome(member_id=beat.member_id, member_epoch=beat.member_epoch)
 
-    def remove(self, group: ConsumerGroup, member_ids: Iterable[str]) -> None:
+    def remove_all(self, group: ConsumerGroup, member_ids: Iterable[str]) -> None:
         """Remove members, and downgrade the group if only classic members remain."""
         draft = Draft(group)
         remove_members(draft, member_ids)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, Generic, NamedTuple, Self, TypeVar
 
 from ottla.broker.groups.group import GroupType
+from ottla.broker.groups.member_log import NEW_MEMBER, replacing
 from ottla.broker.groups.modern.member import ModernMember
 from ottla.broker.groups.shard import tombstone
 from ottla.errors import FencedInstanceId, NonEmptyGroup, UnknownMemberId
@@ -84,6 +85,13 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
         """Do nothing: `ModernProtocol` owns the timers."""
 
     # -- members --------------------------------------------------------------------------------------------------
+
+    def explain_join(self, member_id: str, instance_id: str | None = None) -> str:
+        """Return why a member joins, for the log. Call it before the group changes."""
+        if member_id in self.members:
+            return "it starts over, after a restart or because it was fenced"
+        holder = None if instance_id is None else self.find_static_member(instance_id)
+        return NEW_MEMBER if holder is None else replacing(holder.member_id)
 
     def get_member(self, member_id: str) -> MemberT:
         """Return a member. Raises `UnknownMemberId`."""

@@ -6,6 +6,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
+from ottla.broker.groups.member_log import LEFT, log_leave
 from ottla.broker.groups.modern.draft import Draft
 from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.broker.groups.modern.ownership import Owner, OwnerGroup, OwnerT, UnitT
@@ -126,11 +127,12 @@ def leave(protocol: ModernProtocol[GroupT, Any], beat: OwnerHeartbeat[Any]) -> N
     group = protocol.get(beat.group_id)
     member: Owner[Any] = group.get_claimed_member(beat.member_id, beat.instance_id)
     if beat.member_epoch == LEAVE_EPOCH:
-        protocol.remove(group, [member.member_id])
+        protocol.remove(group, member.member_id, LEFT)
         return
     assigned = dict.fromkeys(member.assigned, JOIN_EPOCH)
     left = replace(member, member_epoch=STATIC_LEAVE_EPOCH, assigned=assigned, pending_revocation={})
     draft = Draft(group)
     draft.apply(left.assignment_record(group.group_id))
     protocol.commit(draft)
+    log_leave(group.group_id, group.TYPE, member, "it is restarting, and keeps its assignment for its session timeout")
     protocol.timers_of(group.group_id, member.member_id).cancel("revocation")

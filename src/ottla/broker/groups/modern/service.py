@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Any, Generic, cast
 from ottla.broker.groups.group import Group
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.member_log import TIMEOUTS, log_leave
 from ottla.broker.groups.modern.draft import Draft, GroupT, decide_after_removal
 from ottla.broker.groups.modern.group import MemberT
 from ottla.broker.groups.modern.member import MemberState
@@ -18,8 +18,6 @@ from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import GroupIdNotFound
 from ottla.protocol.internal.framing import CoordinatorRecord
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -70,7 +68,13 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         if group is not None:
             group.hashed_version = draft.group.hashed_version
 
-    def remove(self, group: GroupT, member_ids: Iterable[str]) -> None:
+    def remove(self, group: GroupT, member_id: str, reason: str) -> None:
+        member = group.members[member_id]
+        self.remove_all(group, [member_id])
+        log_leave(group.group_id, group.TYPE, member, reason)
+
+    def remove_all(self, group: GroupT, member_ids: Iterable[str]) -> None:
+        """Remove members in one step. The caller logs why."""
         draft = Draft(group)
         for member_id in member_ids:
             draft.apply(*group.member_tombstones(member_id))
@@ -112,8 +116,7 @@ class ModernProtocol(Generic[GroupT, MemberT]):
             deadline = None if timers is None else timers.deadlines.get(name)
             is_expired = deadline is not None and not deadline.is_set  # the member may have returned before a retry
             if is_expired and group is not None and member_id in group.members:
-                self.remove(group, [member_id])
-                _log.info("removing timed-out member", extra={"group": group_id, "member": member_id, "timeout": name})
+                self.remove(group, member_id, TIMEOUTS[name])
 
         self._shard.log.retries.run(f"remove {member_id!r} from group {group_id!r} after its {name} timeout", remove)
 

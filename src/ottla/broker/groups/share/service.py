@@ -9,6 +9,7 @@ from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.consumer.requests import HeartbeatOutcome
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.member_log import LEFT, log_join
 from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.group import FIRST_EPOCH
 from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH
@@ -41,7 +42,7 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
     def heartbeat(self, beat: ShareHeartbeat) -> Steps[HeartbeatOutcome]:
         if beat.member_epoch == LEAVE_EPOCH:
             group = self.get(beat.group_id)
-            self.remove(group, [group.get_member(beat.member_id).member_id])
+            self.remove(group, group.get_member(beat.member_id).member_id, LEFT)
             outcome = HeartbeatOutcome(member_id=beat.member_id, member_epoch=LEAVE_EPOCH)
         else:
             outcome = self._join_or_reconcile(beat)
@@ -57,8 +58,11 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
         check_size(draft.group, beat.member_id, self._services.integer("group.share.max.size"))
         before, now_ms = find_member(draft.group, beat), self._services.clock.wall_ms()
         interval_ms = self.settings.integer(group_id, "share.assignment.interval.ms")
+        reason = draft.group.explain_join(beat.member_id) if beat.member_epoch == JOIN_EPOCH else None
         member = decide_heartbeat(draft, before, beat, self.topics, interval_ms=interval_ms, now_ms=now_ms)
         self.commit(draft)
+        if reason is not None:
+            log_join(group_id, ShareGroup.TYPE, member, reason)
         self.start_session(group_id, member)
         self._offsets.initialize_missing(self.get(group_id))
         sends_assignment = beat.subscribed_topics is not None or member.assigned != before.assigned

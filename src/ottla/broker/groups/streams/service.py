@@ -9,6 +9,7 @@ from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group_settings import GroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.member_log import log_join
 from ottla.broker.groups.modern.draft import Draft
 from ottla.broker.groups.modern.group import NEVER
 from ottla.broker.groups.modern.membership import leave
@@ -53,8 +54,11 @@ class StreamsProtocol(ModernProtocol[StreamsGroup, StreamsMember]):
         draft = self._draft_for(beat)
         delay_ms = self.settings.integer(group_id, "streams.initial.rebalance.delay.ms") if draft.group.is_empty else 0
         context = self._context(group_id, starts_delay=delay_ms > 0)
+        reason = draft.group.explain_join(beat.member_id, beat.instance_id) if beat.is_joining else None
         decision = decide_heartbeat(draft, beat, context)
         self.commit(draft)
+        if reason is not None:
+            log_join(group_id, StreamsGroup.TYPE, decision.member, reason)
         self.start_session(group_id, decision.member)
         self.watch_revocation(group_id, decision.before, decision.member)
         self._start_initial_delay(group_id, delay_ms)

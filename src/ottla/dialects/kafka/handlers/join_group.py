@@ -39,6 +39,7 @@ def handle(request: JoinGroupRequest, context: RequestContext) -> DeferredRespon
             protocols=[AssignmentProtocol(protocol.name, protocol.metadata) for protocol in request.protocols],
             must_know_member_id=version >= MEMBER_ID_FIRST_FROM_VERSION,
             can_skip_assignment=version >= SKIP_ASSIGNMENT_FROM_VERSION,
+            reason=request.reason,
         ),
         lambda outcome: complete_once(deferred, _response(outcome, version)),
     )

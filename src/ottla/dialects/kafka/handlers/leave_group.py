@@ -16,7 +16,7 @@ SEVERAL_MEMBERS_FROM_VERSION: Final = 3
 
 def handle(request: LeaveGroupRequest, context: RequestContext) -> Steps[LeaveGroupResponse]:
     is_one = context.api_version < SEVERAL_MEMBERS_FROM_VERSION
-    leaving = [LeavingMember(member.member_id, member.group_instance_id) for member in request.members]
+    leaving = [LeavingMember(member.member_id, member.group_instance_id, member.reason) for member in request.members]
     if is_one:
         leaving = [LeavingMember(request.member_id, None)]
     try:
