@@ -1,35 +1,68 @@
-"""Reads and prints the JSON in which Avro and JSON schemas are written."""
+"""Reads and prints the JSON of schemas and values. A number keeps its digits."""
 
 from __future__ import annotations
 
 import json
 import math
 import re
+from collections import Counter
 from collections.abc import Callable
+from decimal import Decimal
 from json.encoder import encode_basestring
+from operator import attrgetter
 from typing import Any, Final, NoReturn, Self
 
 from ottla.schemas.limits import MAX_DEPTH
-from ottla.schemas.model import InvalidSchema
+from ottla.schemas.model import InvalidSchema, InvalidValue
 
 # Unterminated strings and comments match too, so that no text is scanned twice.
 _STRING_OR_COMMENT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 _ESCAPE_OR_SURROGATE: Final = re.compile(r"\\u00..|\\.|[\ud800-\udfff]")
 _SHOWN_LENGTH: Final = 60
+_MAX_DIGITS: Final = 4300  # Python's own limit for integers
 
 
 class Number(float):
-    """A number with a fraction or an exponent, which remembers how it was written."""
+    """A number that remembers how it was written, since a float may have fewer digits."""
 
     __slots__ = ("text",)
     text: str
 
     def __new__(cls, text: str) -> Self:
         number = super().__new__(cls, text)
-        if math.isinf(number) or len(text.lower().partition("e")[2]) > 5:
-            raise ValueError(f"the number {shown(text)} is out of range")
         number.text = text
         return number
+
+    def is_integer(self) -> bool:
+        written = Decimal(self.text)
+        return super().is_integer() and written == written.to_integral_value()
+
+
+class Repeating(dict[str, Any]):
+    """An object in which a name occurs more than once."""
+
+    def __init__(self, pairs: list[tuple[str, Any]]) -> None:
+        super().__init__(pairs)
+        self.pairs = pairs
+
+    def refuse(self) -> NoReturn:
+        name = Counter(name for name, _ in self.pairs).most_common(1)[0][0]
+        raise ValueError(f'duplicate field "{shortened(name)}"')
+
+
+def exact(number: float | Decimal) -> Decimal:
+    """Return a number as it was or would be written: 0.1, and not the binary fraction nearest to it."""
+    if isinstance(number, float):
+        return Decimal(number.text if isinstance(number, Number) else float.__repr__(number))
+    return Decimal(number)
+
+
+def bounded_number(text: str) -> Number:
+    """Read a number with a fraction or an exponent. Raises `ValueError` if arithmetic on it could be slow."""
+    number = Number(text)
+    if math.isinf(number) or len(text) > _MAX_DIGITS or len(text.lower().partition("e")[2]) > 5:
+        raise ValueError(f"the number {shown(text)} is out of range")
+    return number
 
 
 def refuse_constant(name: str) -> NoReturn:
@@ -37,7 +70,45 @@ def refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON value")
 
 
-_DECODER: Final = json.JSONDecoder(parse_float=Number, parse_constant=refuse_constant)
+def _any_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    return fields if len(fields) == len(pairs) else Repeating(pairs)
+
+
+def _distinct_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    return fields if len(fields) == len(pairs) else Repeating(pairs).refuse()
+
+
+_SCHEMA: Final = json.JSONDecoder(parse_float=bounded_number, parse_constant=refuse_constant)
+_VALUE: Final = json.JSONDecoder(parse_float=bounded_number, object_pairs_hook=_distinct_object)
+_VERBATIM: Final = json.JSONDecoder(
+    parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=_any_object
+)
+
+
+def load_value(text: str, *, verbatim: bool = False) -> Any:
+    """Parse a key or value for `ParsedSchema.encode` with `from_json`. Raises `InvalidValue`.
+
+    With `verbatim`, the result is for `compact` instead: every number is a `Number`, and an object may be `Repeating`.
+    """
+    try:
+        return (_VERBATIM if verbatim else _VALUE).decode(text)
+    except json.JSONDecodeError as error:
+        line = f"line {error.lineno}, " * (error.lineno > 1)
+        raise InvalidJson(f"{error.msg} at {line}column {error.colno}") from None
+    except RecursionError:
+        raise InvalidJson("nested too deeply") from None
+    except ValueError as error:
+        raise InvalidValue(str(error)) from None
+
+
+class InvalidJson(InvalidValue):
+    """The text of a key or value is not JSON."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"invalid JSON ({reason})")
+        self.reason = reason
 
 
 def load(text: str, *, comments: bool = False) -> Any:
@@ -46,7 +117,7 @@ def load(text: str, *, comments: bool = False) -> Any:
     if comments and ("//" in text or "/*" in text):
         text = _STRING_OR_COMMENT.sub(_blank_comment, text)
     try:
-        document = _DECODER.decode(text)
+        document = _SCHEMA.decode(text)
         too_deep = text.count("{") + text.count("[") > MAX_DEPTH and is_deeper(document, MAX_DEPTH)
     except RecursionError:
         too_deep = True
@@ -77,20 +148,25 @@ def is_deeper(document: Any, limit: int) -> bool:
     return bool(level)
 
 
-def dump(document: Any, number: Callable[[Number], str], *, sort_keys: bool = False) -> str:
-    """Print without white space and with Java's escapes, on which the GUID depends. `number` prints fractions."""
+def compact(document: Any, number: Callable[[Number], str] = attrgetter("text"), *, sort_keys: bool = False) -> str:
+    """Print what this module reads, without white space. `number` prints a `Number`."""
 
     def text_of(node: Any) -> str:
         if isinstance(node, str):
             return encode_basestring(node)
         if isinstance(node, dict):
-            keys = sorted(node) if sort_keys else node
-            return "{" + ",".join([f"{encode_basestring(key)}:{text_of(node[key])}" for key in keys]) + "}"
+            pairs = node.pairs if isinstance(node, Repeating) else sorted(node.items()) if sort_keys else node.items()
+            return "{" + ",".join([f"{encode_basestring(key)}:{text_of(item)}" for key, item in pairs]) + "}"
         if isinstance(node, list):
             return "[" + ",".join(map(text_of, node)) + "]"
         return number(node) if isinstance(node, Number) else json.dumps(node)
 
-    text = text_of(document)
+    return text_of(document)
+
+
+def dump(document: Any, number: Callable[[Number], str], *, sort_keys: bool = False) -> str:
+    """Print like `compact`, but with Java's escapes, on which the GUID depends."""
+    text = compact(document, number, sort_keys=sort_keys)
     return text if text.isascii() and "\\u" not in text else _ESCAPE_OR_SURROGATE.sub(_java_escape, text)
 
 
@@ -107,6 +183,8 @@ def shown(value: Any) -> str:
         return "an array"
     if value is None or isinstance(value, bool):
         return json.dumps(value)
+    if isinstance(value, Number):
+        return shortened(value.text)
     if isinstance(value, int) and value.bit_length() > 128:
         return "a huge integer"
     return shortened(repr(value[: _SHOWN_LENGTH + 1] if isinstance(value, str | bytes) else value))

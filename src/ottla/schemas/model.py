@@ -21,7 +21,17 @@ class InvalidSchema(ValueError):
 
 
 class InvalidValue(ValueError):
-    """A value or its encoding does not match its schema."""
+    """A value or its encoding does not match its schema.
+
+    Attributes:
+        path: The field names, map keys and array indexes that lead to the fault. Empty for the value as a whole.
+        problem: The message without that path.
+    """
+
+    def __init__(self, *args: object, path: tuple[str | int, ...] = (), problem: str | None = None) -> None:
+        super().__init__(*args)
+        self.path = path
+        self.problem = str(self) if problem is None else problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,3 +82,11 @@ class ParsedSchema(ABC):
     @abstractmethod
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
+
+    def message_of(self, payload: bytes) -> str | None:
+        """Return the `message` with which `encode` writes a valid payload again, if it needs one."""
+        return None
+
+    def without_length(self, payload: bytes) -> bytes:
+        """Remove the length that earlier releases wrote before a value of the Avro schema "bytes", if it is there."""
+        return payload

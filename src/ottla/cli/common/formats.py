@@ -11,14 +11,13 @@ Sizes are bytes, -1 for null. `ottla produce --input json` reads the JSON format
 
 from __future__ import annotations
 
-import base64
-import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from string import hexdigits
-from typing import Final, Self
+from typing import Final
 
 from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.options import format_time
+from ottla.client.json_lines import Explained, json_line
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
@@ -29,23 +28,7 @@ Decoder = Callable[[TopicPartition, Sequence[Record]], Awaitable[Sequence[Record
 """Replaces keys and values with `Explained` ones before a writer gets them."""
 
 _ESCAPES: Final = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
-_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 _Part = Callable[[TopicPartition, Record], bytes]
-
-
-class Explained(bytes):
-    """What is printed for a decoded key or value, with the size of the stored bytes and its fields in JSON output.
-
-    A field of type `bytes` is already JSON.
-    """
-
-    size: int
-    fields: Mapping[str, object]
-
-    def __new__(cls, shown: bytes, size: int, fields: Mapping[str, object]) -> Self:
-        made = super().__new__(cls, shown)
-        made.size, made.fields = size, fields
-        return made
 
 
 def value_writer(
@@ -93,37 +76,8 @@ def write_json(partition: TopicPartition, records: Sequence[Record], delimiter: 
 
 
 def record_json(partition: TopicPartition, record: Record) -> bytes:
-    """Return one record as JSON. Bytes that are not UTF-8 go into a base64 field, such as `value_base64`."""
-    fields: dict[str, object] = {
-        "topic": partition.topic,
-        "partition": partition.partition,
-        "offset": record.offset,
-        "timestamp_ms": record.timestamp,
-        **json_field("key", record.key),
-        **json_field("value", record.value),
-        "headers": [{"name": name, **json_field("value", value)} for name, value in record.headers],
-    }
-    if isinstance(record.key, Explained) or isinstance(record.value, Explained):
-        text = "{" + ",".join([f'"{name}":{_as_json(field)}' for name, field in fields.items()]) + "}"
-    else:
-        text = _as_json(fields)
-    return escape_json(text).encode("utf-8", "backslashreplace")
-
-
-def _as_json(value: object) -> str:
-    return value.decode() if isinstance(value, bytes) else _ENCODER.encode(value)
-
-
-def json_field(name: str, data: bytes | None) -> Mapping[str, object]:
-    """Return the JSON fields for a key or value."""
-    if isinstance(data, Explained):
-        return data.fields
-    if data is None:
-        return {name: None}
-    try:
-        return {name: data.decode()}
-    except UnicodeDecodeError:
-        return {f"{name}_base64": base64.b64encode(data).decode("ascii")}
+    """Return one record as JSON that is safe for a terminal."""
+    return escape_json(json_line(partition, record)).encode("utf-8", "backslashreplace")
 
 
 def format_headers(headers: Headers, *, is_terminal: bool) -> bytes:

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
+from ottla.client.json_lines import Explained, json_field
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.validation import checked_arguments, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.values import INT32_MAX
-from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType
+from ottla.records.record import Headers, Record
+from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.wire import unframe
 
 NO_SCHEMA_ID: Final = "it has no schema id"
@@ -45,6 +47,12 @@ class Undecoded(NamedTuple):
 class _Failure(NamedTuple):
     reason: str
     until: float
+
+
+class _Reading(NamedTuple):
+    decoded: Decoded
+    schema: ParsedSchema
+    payload: bytes
 
 
 def named_schema(
@@ -86,6 +94,7 @@ class RecordDecoder:
         context: The registry's context to which numeric ids belong.
         retry_after_ms: How long a failure to get a schema is remembered. An outage counts for all uncached schemas.
         clock: The time source for that.
+        prefixed_bytes: Remove the length that earlier releases wrote before a value of the Avro schema "bytes".
     """
 
     def __init__(
@@ -95,7 +104,9 @@ class RecordDecoder:
         context: str | None = None,
         retry_after_ms: int = 30_000,
         clock: Clock | None = None,
+        prefixed_bytes: bool = False,
     ) -> None:
+        self._prefixed_bytes = prefixed_bytes
         self._registry = registry
         self._context = context_prefix(context)
         self._retry_after = retry_after_ms / 1000
@@ -117,6 +128,12 @@ class RecordDecoder:
         Returns:
             The value, or the reason why there is none.
         """
+        found = await self._read(data, headers, is_key)
+        return found if isinstance(found, Undecoded) else found.decoded
+
+    async def _read(
+        self, data: bytes | None, headers: Iterable[tuple[str, bytes | None]], is_key: bool
+    ) -> _Reading | Undecoded:
         try:
             named = None if data is None else named_schema(data, headers, is_key)
         except InvalidValue as error:
@@ -129,9 +146,10 @@ class RecordDecoder:
             return Undecoded(found.reason, schema_id)
         schema, parsed = found
         try:
-            return Decoded(parsed.decode(payload, as_json=True), schema_id, schema.type)
+            value = parsed.decode(parsed.without_length(payload) if self._prefixed_bytes else payload, as_json=True)
         except InvalidValue as error:
             return Undecoded(f"it does not match schema {schema_id}: {error}", schema_id)
+        return _Reading(Decoded(value, schema_id, schema.type), parsed, payload)
 
     async def _load(self, schema_id: int | str) -> ReadySchema | _Failure:
         for failure in (self._failures.get(schema_id), self._outage):
@@ -151,3 +169,33 @@ class RecordDecoder:
 
     def _failure(self, reason: str) -> _Failure:
         return _Failure(reason, self._clock.monotonic() + self._retry_after)
+
+
+async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:
+    """Return a record whose key and value are `Explained`, for `json_line`. `warn` is told what stays raw, and why."""
+    key = await _explain(decoder, "key", record.key, record.headers, warn)
+    value = await _explain(decoder, "value", record.value, record.headers, warn)
+    return Record(record.offset, record.timestamp, key, value, record.headers)
+
+
+async def _explain(
+    decoder: RecordDecoder, name: str, data: bytes | None, headers: Headers, warn: Callable[[str], None]
+) -> bytes | None:
+    if data is None:
+        return None
+    found = await decoder._read(data, headers, name == "key")
+    if isinstance(found, Undecoded):
+        if name == "key" and found.is_plain:  # usual beside an encoded value
+            return data
+        warn(f"the {name} is shown raw: {found.reason}")
+        return Explained(data, len(data), {**json_field(name, data), f"{name}_error": found.reason})
+    decoded, parsed, payload = found
+    if not decoder._prefixed_bytes and len(parsed.without_length(payload)) < len(payload):
+        warn(f"the {name} starts with its own length; if an earlier release of Ottla wrote it, use --prefixed-bytes")
+    schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
+    if message := parsed.message_of(payload):
+        schema["message"] = message
+    if decoder._context and isinstance(decoded.schema_id, int):
+        schema["context"] = decoder._context.strip(":")
+    text = json_text(decoded, data, headers, is_key=name == "key")
+    return Explained(text, len(data), {name: text, f"{name}_schema": schema})

@@ -10,9 +10,9 @@ from avro.errors import InvalidAvroBinaryEncoding
 from avro.io import BinaryDecoder
 
 from ottla.schemas.avro.logical import logical_type, read_logical
-from ottla.schemas.avro.mismatch import Mismatch
 from ottla.schemas.floats import json_float, shortest_float
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_DEPTH
+from ottla.schemas.mismatch import Mismatch
 
 _VALUES_PER_BYTE: Final = 4
 _PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {

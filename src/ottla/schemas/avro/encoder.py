@@ -12,10 +12,10 @@ from avro.io import BinaryEncoder, DatumWriter
 from avro.schema import Field, RecordSchema, Schema, UnionSchema, make_avsc_object
 
 from ottla.schemas.avro.logical import logical_type, to_stored, write_moment
-from ottla.schemas.avro.mismatch import Mismatch
 from ottla.schemas.floats import NOT_FINITE
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_BYTES, MAX_VALUE_DEPTH
+from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 
 _STRING: Final = make_avsc_object("string")

@@ -14,8 +14,8 @@ from uuid import UUID
 
 from avro.io import BinaryDecoder, BinaryEncoder
 
-from ottla.schemas.avro.mismatch import Mismatch
 from ottla.schemas.json_text import shown
+from ottla.schemas.mismatch import Mismatch
 
 
 class _Moment(NamedTuple):

@@ -9,11 +9,11 @@ from avro.schema import NamedSchema, RecordSchema, Schema
 
 from ottla.schemas.avro.decoder import decode
 from ottla.schemas.avro.encoder import Encoder, Form, encode
-from ottla.schemas.avro.mismatch import Mismatch
 from ottla.schemas.avro.parser import Parser
 from ottla.schemas.avro.printer import print_type
 from ottla.schemas.avro.resolution import Resolution
 from ottla.schemas.json_text import shown
+from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, Source
 from ottla.schemas.paths import path_of
 from ottla.schemas.references import dependencies

@@ -13,7 +13,7 @@ from uuid import UUID
 from ottla.schemas.json_schema.inclusion import Inclusion
 from ottla.schemas.json_schema.linker import link
 from ottla.schemas.json_schema.nodes import Schema
-from ottla.schemas.json_text import Number, dump, is_deeper, refuse_constant, shown
+from ottla.schemas.json_text import bounded_number, dump, is_deeper, refuse_constant, shown
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
 
@@ -46,7 +46,7 @@ class JsonSchema(ParsedSchema):
             raise InvalidValue(_TOO_DEEP) from None
         except (TypeError, ValueError) as error:
             raise InvalidValue(f"the value cannot be written as JSON: {error}") from None
-        validate(self.root, _read(payload, Number), len(payload))  # as a consumer will see it
+        validate(self.root, _read(payload, bounded_number), len(payload))  # as a consumer will see it
         return payload
 
 

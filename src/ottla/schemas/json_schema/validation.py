@@ -17,8 +17,8 @@ from ottla.schemas.json_schema.nodes import Node, Schema, canonical, is_multiple
 from ottla.schemas.json_schema.patterns import UnsupportedPattern, matches
 from ottla.schemas.json_text import shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
+from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
-from ottla.schemas.paths import path_of
 
 _Errors: TypeAlias = Iterator[ValidationError]
 _Keyword: TypeAlias = Callable[[Any, Any, Any, Any], Iterable[ValidationError] | None]
@@ -40,7 +40,7 @@ def validate(schema: Schema, value: Any, size: int) -> None:
         _steps_left.reset(token)
     if first is not None:
         cause = best_match([first]) or first
-        raise InvalidValue(f"{path_of(cause.absolute_path)}: {shortened(cause.message, 200)}")
+        raise Mismatch(shortened(cause.message, 200), tuple(cause.absolute_path)).public()
 
 
 def _spend(steps: int) -> None:

@@ -99,6 +99,11 @@ class ProtobufSchema(ParsedSchema):
             raise InvalidValue(f"the value is nested too deeply, or is not this schema's {name}: {error}") from None
         return self._prefixes[name] + data
 
+    def message_of(self, payload: bytes) -> str | None:
+        """Return the full name of a payload's message, unless that is the first."""
+        indexes = read_indexes(bytes(payload))[0]
+        return None if indexes == (0,) else self._names[indexes]
+
     @cached_property
     def _names(self) -> dict[tuple[int, ...], str]:
         return dict(_indexed(self._files.root.message_type, self._files.root.package, ()))

@@ -64,6 +64,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
 @click.option("-x", "--hex", "is_hex", is_flag=True, help="Print keys and values in hexadecimal.")
 @click.option("-d", "--decode", is_flag=True, help="Print keys and values that name a schema as JSON.")
 @click.option("--context", metavar="NAME", help="The registry's context that holds those schemas.")
+@click.option("--prefixed-bytes", is_flag=True, help='Decode the Avro schema "bytes" as earlier releases wrote it.')
 @registry_option
 @click.option(
     "--null", default="NULL", show_default=True, metavar="TEXT", help="Text to print for a null key or value."
@@ -94,6 +95,7 @@ def consume(
     is_hex: bool,
     decode: bool,
     context: str | None,
+    prefixed_bytes: bool,
     null: str,
     delimiter: bytes,
     committed: bool,
@@ -129,7 +131,8 @@ def consume(
     write = _writer(
         template, null_bytes, delimiter, is_json=is_json, is_hex=is_hex, keys=with_keys, headers=with_headers
     )
-    decoder = _decoder(context, is_hex=is_hex) if decode or context is not None or is_given("registry") else None
+    decode = decode or prefixed_bytes or context is not None or is_given("registry")
+    decoder = _decoder(context, is_hex=is_hex, prefixed_bytes=prefixed_bytes) if decode else None
     if share_group is not None:
         from ottla.cli.commands.consume.share import ShareReader
 
@@ -161,13 +164,13 @@ def consume(
     run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet, decode=decoder).run(topics, partitions))
 
 
-def _decoder(context: str | None, *, is_hex: bool) -> Decoder:
+def _decoder(context: str | None, *, is_hex: bool, prefixed_bytes: bool) -> Decoder:
     from ottla.cli.commands.consume.decoding import BatchDecoder
     from ottla.cli.common.schema_registry import registry_client
 
     if is_hex:
         raise click.UsageError("--hex cannot be used with --decode or --registry")
-    return BatchDecoder(registry_client(), context)
+    return BatchDecoder(registry_client(), context, prefixed_bytes=prefixed_bytes)
 
 
 def _check_share_options(group_id: str) -> None:

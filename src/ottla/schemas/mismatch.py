@@ -1,4 +1,4 @@
-"""The error of the Avro encoder and decoder, which learns its place as it passes through the enclosing values."""
+"""The error of the encoders and decoders, which learns its place as it passes through the enclosing values."""
 
 from __future__ import annotations
 
@@ -17,5 +17,7 @@ class Mismatch(Exception):
         """Return this error as seen from the enclosing value, if there is one."""
         return self if step is None else Mismatch(self.problem, (step, *self.path))
 
-    def public(self) -> InvalidValue:
-        return InvalidValue(f"{path_of(self.path)}: {self.problem}")
+    def public(self, root: str | None = None) -> InvalidValue:
+        """Return the error for callers. Its message names the place, starting at `root` if that is given."""
+        place = path_of(self.path if root is None else (root, *self.path))
+        return InvalidValue(f"{place}: {self.problem}", path=self.path, problem=self.problem)
