@@ -21,6 +21,7 @@ from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hi
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.protocol.primitives import EncodeError
+from ottla.times import ExactTime
 
 ClassT = TypeVar("ClassT", bound=type)
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
@@ -183,7 +184,7 @@ def _integer(name: str, value: Any) -> int:
         raise wrong_type(name, value, "an integer") from None
     if not -INT64_MAX - 1 <= number <= INT64_MAX:
         raise EncodeError(f"{name} is {number}; expected an integer that fits in 64 bits")
-    return number
+    return value if isinstance(value, ExactTime) else number
 
 
 def _number(name: str, value: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Final
 
 import click
 
@@ -12,6 +13,10 @@ from ottla.client.admin.admin import Admin
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.times import format_time
+
+MAX_AHEAD_MS: Final = 86_400_000
+"""How far a time may be in the future, which allows for time zones and wrong clocks."""
 
 
 @click.command(
@@ -44,7 +49,8 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str) -> None:
     """Permanently delete the records before an offset or a time.
 
-    Nothing is deleted if the offset is past the end of any selected partition.
+    Nothing is deleted if the offset is past the end of any selected partition, or if the time is more than a day
+    ahead and later than every record.
     """
     timestamp_ms = parse_time(before[1:], SystemClock().wall_ms()) if before.startswith("@") else None
     if timestamp_ms is None and before != "end" and not before.isdecimal():
@@ -90,6 +96,10 @@ async def _targets(
     ends = await _offsets(admin, partitions, LATEST_TIMESTAMP)
     if timestamp_ms is not None:
         found = await _offsets(admin, partitions, timestamp_ms)
+        if timestamp_ms > SystemClock().wall_ms() + MAX_AHEAD_MS and all(offset < 0 for offset in found.values()):
+            raise Refused(
+                f"{format_time(timestamp_ms)} is in the future; nothing was deleted. Use --before end to delete all"
+            )
         return {partition: offset if offset >= 0 else ends[partition] for partition, offset in found.items()}
     if before == "end":
         return ends

@@ -61,6 +61,7 @@ from ottla.protocol.messages.incremental_alter_configs import (
 )
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.list_config_resources import ListConfigResourcesRequest, ListConfigResourcesResponse
+from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
     from ottla.client.admin.acls import Acls
@@ -393,7 +394,12 @@ class Admin:
 
         Returns:
             Each partition's offset or error.
+
+        Raises:
+            ValueError: A timestamp looks like seconds, microseconds or nanoseconds.
         """
+        for partition, timestamp_ms in timestamps_ms.items():
+            check_timestamp(f"timestamps_ms[{partition}]", timestamp_ms)
         return await list_offsets(self._cluster, timestamps_ms, isolation_level)
 
     async def delete_records(
