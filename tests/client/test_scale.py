@@ -65,8 +65,8 @@ async def round_trip(names, *, subscribes):
 def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
     learn_versions = Connection.learn_versions
 
-    async def learn_old_versions(connection):
-        await learn_versions(connection)
+    async def learn_old_versions(connection, identity):
+        await learn_versions(connection, identity)
         connection.versions.update({key: (0, version) for key, version in versions.items()})
 
     monkeypatch.setattr(Connection, "learn_versions", learn_old_versions)

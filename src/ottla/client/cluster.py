@@ -2,12 +2,14 @@
 
 Metadata is refreshed on demand and periodically. The client returns to the bootstrap addresses when no known broker is
 reachable (KIP-899), when a broker requests it, or after a long time without metadata (KIP-1102). A broker that changes
-its address gets a new connection.
+its address gets a new connection. Only a bootstrap address decides which cluster the client belongs to: an advertised
+address that leads to another counts as unreachable.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,21 +17,18 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
-from ottla.client.connection import Connection, ConnectionSettings, Dialer, format_address
+from ottla.client.connection import Connection, ConnectionSettings, Dialer, Identity, format_address
 from ottla.client.errors import ClientClosed, ClusterUnreachable, ConnectionLost
 from ottla.client.metadata import BrokerAddress, TopicInfo, newest_epochs, parse_bootstrap, topic_info
-from ottla.client.retry import Backoff, Reaction, reaction_to
+from ottla.client.retry import REFUSED_LOGIN, Backoff, Reaction, reaction_to
 from ottla.client.validation import NON_NEGATIVE, check_settings
 from ottla.config.values import ConfigError
 from ottla.errors import (
-    IllegalSaslState,
     KafkaError,
     LeaderNotAvailable,
     NetworkException,
     RebootstrapRequired,
-    SaslAuthenticationFailed,
     UnknownTopicOrPartition,
-    UnsupportedSaslMechanism,
     error_for_code,
 )
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
@@ -49,6 +48,11 @@ T = TypeVar("T")
 MAX_STRING_BYTES: Final = 32_767
 SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
+USE_BOOTSTRAP_ADVICE: Final = (
+    "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
+)
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +71,8 @@ class ClusterSettings:
         allow_auto_create_topics: Whether looking up a missing topic may create it. By default only a producer does.
         failover_timeout_ms: Replaces a shorter `api_timeout_ms` in a cluster of several brokers, where another broker
             may take over. Not a Kafka setting.
+        use_bootstrap_address: If the cluster has a single broker, ignore the address that it advertises and keep using
+            the bootstrap address, as a forwarded or remapped port requires. Not a Kafka setting.
     """
 
     connection: ConnectionSettings = field(default_factory=ConnectionSettings)
@@ -79,6 +85,7 @@ class ClusterSettings:
     api_timeout_ms: int = 60_000
     allow_auto_create_topics: bool | None = None
     failover_timeout_ms: int = 0
+    use_bootstrap_address: bool = False
 
     def __post_init__(self) -> None:
         check_settings(
@@ -117,6 +124,11 @@ class Cluster:
         self._wanted: set[str] = set()
         self._connections: dict[tuple[int, str], Connection] = {}
         self._bootstrap_connection: Connection | None = None
+        self._entrance = self._bootstrap[0]
+        """The bootstrap address that responded last."""
+        self._brokers_check_identity = False
+        self._reached: set[str] = set()
+        self._warned: set[str] = set()
         self._opening: dict[tuple[int, str], asyncio.Task[Connection]] = {}
         self._refreshing: asyncio.Task[None] | None = None
         self._age_timer: asyncio.TimerHandle | None = None
@@ -148,6 +160,10 @@ class Cluster:
         if self._is_closed:
             self._is_closed, self._loop, self._bootstrap_lock = False, None, asyncio.Lock()
             self._loop_hook = None
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
 
     def check_loop(self) -> None:
         """Raise `RuntimeError` on any event loop but the first, where a call would wait forever."""
@@ -234,14 +250,38 @@ class Cluster:
         broker = self.brokers.get(key[0])
         if broker is None:
             raise LeaderNotAvailable(f"broker {key[0]} is not in the cluster's metadata")
-        connection = await self._dialer.connect(broker.host, broker.port)
+        cluster_id = self.cluster_id
+        connection = await self._connect_to(broker)
         now_at = self.brokers.get(key[0])
-        if now_at is None or (now_at.host, now_at.port) != (broker.host, broker.port):
+        if now_at is None or (now_at.host, now_at.port, self.cluster_id) != (broker.host, broker.port, cluster_id):
             connection.abandon()
             raise ConnectionLost(str(broker), f"broker {key[0]} changed its address")
         connection.on_lost = lambda lost: self._forget(key, lost)
         self._connections[key] = connection
         return connection
+
+    async def _connect_to(self, broker: BrokerAddress) -> Connection:
+        identity = Identity(self.cluster_id, broker.node_id, self._brokers_check_identity) if self.cluster_id else None
+        is_redirected = self.settings.use_bootstrap_address and len(self.brokers) == 1
+        host, port = self._entrance if is_redirected else (broker.host, broker.port)
+        try:
+            connection = await self._dialer.connect(host, port, identity)
+        except ConnectionLost as error:
+            is_up = self._bootstrap_connection is not None and self._bootstrap_connection.is_open
+            if is_up and len(self.brokers) == 1 and (host, port) != self._entrance and str(broker) not in self._reached:
+                raise self._badly_advertised(error) from error
+            raise
+        self._reached.add(connection.address)
+        return connection
+
+    def _badly_advertised(self, error: ConnectionLost) -> ConnectionLost:
+        """Explain why the only broker is reachable at the bootstrap address alone. Logs it too, since callers retry."""
+        entrance = format_address(*self._entrance)
+        reason = f"{error.reason}; the broker at {entrance} advertises this address; {USE_BOOTSTRAP_ADVICE}"
+        if error.address not in self._warned:
+            self._warned.add(error.address)
+            _log.warning("%s: %s", error.address, reason)
+        return ConnectionLost(error.address, reason)
 
     def _opened(self, key: tuple[int, str], task: asyncio.Task[Connection]) -> None:
         del self._opening[key]
@@ -286,14 +326,13 @@ class Cluster:
 
     def _rebootstrap(self) -> None:
         """Forget brokers and topics; the next request goes through a bootstrap address."""
-        for connection in [
-            *self._connections.values(),
-            *([] if self._bootstrap_connection is None else [self._bootstrap_connection]),
-        ]:
-            connection.abandon()
-        self._connections.clear()
+        if self._bootstrap_connection is not None:
+            self._bootstrap_connection.abandon()
         self._bootstrap_connection = None
-        self.brokers = {}
+        self._forget_metadata()
+
+    def _forget_metadata(self) -> None:
+        self._update_brokers({})
         self.topics.clear()
         self._names.clear()
 
@@ -305,11 +344,13 @@ class Cluster:
                 self._bootstrap_connection = await self._dialer.connect(host, port)
             except ConnectionLost as error:
                 failures[error.address] = error.reason
-            except (SaslAuthenticationFailed, UnsupportedSaslMechanism, IllegalSaslState) as error:
+            except REFUSED_LOGIN as error:
                 refusal = error
             except KafkaError as error:
                 failures[format_address(host, port)] = str(error)
             else:
+                self._entrance = host, port
+                self._brokers_check_identity = self._bootstrap_connection.checks_identity
                 return self._bootstrap_connection
         raise refusal or ClusterUnreachable(failures)
 
@@ -505,6 +546,14 @@ class Cluster:
     def update(self, response: MetadataResponse) -> None:
         """Replace the cached brokers, and the cached topics that the response names."""
         if response.cluster_id is not None:
+            if self.cluster_id not in (None, response.cluster_id):
+                _log.warning(
+                    "%s now leads to cluster %s instead of %s; continuing with the new one",
+                    format_address(*self._entrance),
+                    response.cluster_id,
+                    self.cluster_id,
+                )
+                self._forget_metadata()
             self.cluster_id = response.cluster_id
         self.controller_id = response.controller_id
         if response.brokers:  # a broker that is just starting may know none

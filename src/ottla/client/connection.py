@@ -1,8 +1,9 @@
 """Connections to brokers: an asyncio protocol around the sans-IO `ClientConnection`.
 
-A connection negotiates API versions when it opens (KIP-35, KIP-511), matches responses to requests in order, and delays
-requests while the broker throttles it (KIP-219). It closes on a timeout or an invalid response. `Dialer` adds reconnect
-backoff (KIP-144). Broker selection and retries belong to `cluster`.
+A connection negotiates API versions when it opens (KIP-35, KIP-511), checks that it has reached the intended broker
+(KIP-1242), matches responses to requests in order, and delays requests while the broker throttles it (KIP-219). It
+closes on a timeout or an invalid response. `Dialer` adds reconnect backoff (KIP-144). Broker selection and retries
+belong to `cluster`.
 """
 
 from __future__ import annotations
@@ -15,22 +16,24 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from ssl import SSLContext, SSLError, create_default_context
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.retry import Backoff
 from ottla.client.trace import trace_request
 from ottla.client.validation import POSITIVE, POSITIVE_INT32, check_settings
-from ottla.errors import UnsupportedVersion
+from ottla.errors import KafkaError, RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4
 """Version 5 carries the cluster's id and the node's, which a bootstrapping client does not know."""
+IDENTITY_FROM: Final = 5
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -75,6 +78,15 @@ class ConnectionSettings:
         check_settings(self, request_timeout_ms=POSITIVE_INT32, connect_timeout_ms=POSITIVE)
 
 
+class Identity(NamedTuple):
+    """The broker that a connection must reach. An advertised address may lead elsewhere, as behind a remapped port."""
+
+    cluster_id: str
+    node_id: int
+    is_checked_by_broker: bool
+    """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
+
+
 class Connection(asyncio.BufferedProtocol):
     """An open connection to a broker. Create it with `open_connection`."""
 
@@ -83,6 +95,7 @@ class Connection(asyncio.BufferedProtocol):
         self.versions: dict[int, tuple[int, int]] = {}
         self.api_versions = ApiVersionsResponse()
         self.on_lost: Callable[[Connection], None] | None = None
+        self.session_lifetime_ms = 0
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._machine = ClientConnection(settings.client_id, MAX_RESPONSE_BYTES)
@@ -115,6 +128,11 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def request_timeout_ms(self) -> int:
         return self._settings.request_timeout_ms
+
+    @property
+    def checks_identity(self) -> bool:
+        """Whether the broker can refuse a connection that is meant for another."""
+        return self.versions.get(ApiKey.API_VERSIONS, (0, 0))[1] >= IDENTITY_FROM
 
     def version_for(self, api_key: ApiKey, at_most: int | None = None) -> int:
         """Return the highest version that both sides support. Raises `UnsupportedVersion` if there is none."""
@@ -279,6 +297,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def set_session_lifetime(self, lifetime_ms: int) -> None:
         """Record how long the SASL session lasts; 0 means that it does not expire."""
+        self.session_lifetime_ms = lifetime_ms
         seconds = lifetime_ms / 1000 if lifetime_ms > 0 else math.inf
         self._reauthenticate_at = self._loop.time() + seconds * _REAUTHENTICATE_AT
 
@@ -363,10 +382,13 @@ class Connection(asyncio.BufferedProtocol):
 
     # ---- opening
 
-    async def learn_versions(self) -> None:
+    async def learn_versions(self, identity: Identity | None = None) -> None:
         """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
-        version = API_VERSIONS_AT_MOST
-        response = await self._request_versions(version)
+        version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
+        response = await self._request_versions(version, identity)
+        if identity is not None and response.error_code == RebootstrapRequired.code:
+            expected = f"broker {identity.node_id} of cluster {identity.cluster_id}"
+            raise ConnectionLost(self.address, f"it leads to another cluster or broker, not to {expected}")
         if response.error_code == UnsupportedVersion.code:
             ranges = _ranges(response)
             version = min(ranges.get(ApiKey.API_VERSIONS, (0, 0))[1], version)
@@ -375,8 +397,16 @@ class Connection(asyncio.BufferedProtocol):
         self.api_versions = response
         self.versions = dict(_ranges(response))
 
-    async def _request_versions(self, version: int) -> ApiVersionsResponse:
+    async def check_cluster(self, cluster_id: str) -> None:
+        """Raise `ConnectionLost` if the broker's metadata names another cluster."""
+        found = (await self.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)).cluster_id
+        if found is not None and found != cluster_id:
+            raise ConnectionLost(self.address, f"it leads to another cluster, {found}, not to {cluster_id}")
+
+    async def _request_versions(self, version: int, identity: Identity | None = None) -> ApiVersionsResponse:
         request = ApiVersionsRequest()
+        if identity is not None:
+            request.cluster_id, request.node_id = identity.cluster_id, identity.node_id
         if version >= 3:
             request.client_software_name = SOFTWARE_NAME
             request.client_software_version = __version__
@@ -385,8 +415,13 @@ class Connection(asyncio.BufferedProtocol):
         return response
 
 
-async def open_connection(host: str, port: int, settings: ConnectionSettings) -> Connection:
-    """Connect, learn the broker's versions and authenticate. Raises `ConnectionLost` and what `authenticate` raises."""
+async def open_connection(
+    host: str, port: int, settings: ConnectionSettings, identity: Identity | None = None
+) -> Connection:
+    """Connect, learn the broker's versions and authenticate.
+
+    Raises `ConnectionLost`, also if the broker does not have this `identity`, and what `authenticate` raises.
+    """
     address = format_address(host, port)
     loop = asyncio.get_running_loop()
     try:
@@ -409,9 +444,11 @@ async def open_connection(host: str, port: int, settings: ConnectionSettings) ->
     except (ValueError, OverflowError) as error:
         raise ConnectionLost(address, f"invalid address ({error})") from error
     try:
-        await connection.learn_versions()
+        await connection.learn_versions(identity if identity and identity.is_checked_by_broker else None)
         if settings.authenticate is not None:
             await settings.authenticate(connection)
+        if identity is not None and not (identity.is_checked_by_broker and connection.checks_identity):
+            await connection.check_cluster(identity.cluster_id)
     except BaseException:
         await connection.close()
         raise
@@ -451,7 +488,7 @@ class Dialer:
         self._failures: dict[str, int] = {}
         self._retry_at: dict[str, float] = {}
 
-    async def connect(self, host: str, port: int) -> Connection:
+    async def connect(self, host: str, port: int, identity: Identity | None = None) -> Connection:
         """Connect after any pending backoff. Raises `ConnectionLost` or an authentication error."""
         address = format_address(host, port)
         loop = asyncio.get_running_loop()
@@ -459,8 +496,8 @@ class Dialer:
         if wait > 0:
             await asyncio.sleep(wait)
         try:
-            connection = await open_connection(host, port, self._settings)
-        except ConnectionLost:
+            connection = await open_connection(host, port, self._settings, identity)
+        except KafkaError:
             failures = self._failures[address] = self._failures.get(address, 0) + 1
             self._retry_at[address] = loop.time() + self._backoff.delay_seconds(failures, random.random)
             raise

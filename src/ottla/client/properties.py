@@ -181,6 +181,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "default.api.timeout.ms": Property("cluster", _integer(), "api_timeout_ms"),
     "metadata.max.age.ms": Property("cluster", _integer(1, INT64_MAX)),
     "metadata.recovery.rebootstrap.trigger.ms": Property("cluster", _integer(0, INT64_MAX)),
+    "ottla.use.bootstrap.address": Property("cluster", _BOOLEAN, "use_bootstrap_address"),
     "reconnect.backoff.ms": Property("cluster", _integer()),
     "reconnect.backoff.max.ms": Property("cluster", _integer()),
     "retry.backoff.ms": Property("cluster", _integer()),

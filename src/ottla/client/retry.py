@@ -7,9 +7,18 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from ottla.errors import InvalidMetadataError, KafkaError, UnknownTopicId
+from ottla.errors import (
+    IllegalSaslState,
+    InvalidMetadataError,
+    KafkaError,
+    SaslAuthenticationFailed,
+    UnknownTopicId,
+    UnsupportedSaslMechanism,
+)
 
 JITTER: Final = 0.2
+REFUSED_LOGIN: Final = (SaslAuthenticationFailed, UnsupportedSaslMechanism, IllegalSaslState)
+"""These fail the call that needed the connection, but never the client: credentials and identity providers recover."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,8 @@ def test_an_address_that_is_advertised_and_leads_nowhere_is_named(capsys: pytest
         assert out.startswith(f"{running.address} responds")
         assert err == (
             "ottla: a broker advertises 127.0.0.1:1, which cannot be reached from here (connection refused): "
-            "clients will fail; see advertised.listeners\n"
+            "clients will fail; see advertised.listeners, or for a forwarded or remapped port, "
+            "pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address\n"
         )
 
 

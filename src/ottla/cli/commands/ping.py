@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
-from collections.abc import Sequence
 from dataclasses import replace
 
 import click
@@ -22,11 +21,13 @@ from ottla.cli.common.options import (
     json_option,
 )
 from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print_json, print_line, run, say_error
-from ottla.client.connection import ConnectionSettings, format_address, open_connection
+from ottla.client.cluster import USE_BOOTSTRAP_ADVICE
+from ottla.client.connection import ConnectionSettings, Identity, format_address, open_connection
 from ottla.client.errors import ConnectionLost
 from ottla.client.metadata import parse_bootstrap
+from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
-from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, MetadataResponseBroker
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 
 
 @click.command(epilog=examples("ottla ping", "ottla ping --count 100 --json"))
@@ -47,17 +48,19 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse, 
 def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> None:
     """Measure the round-trip time to each bootstrap address and show its API versions.
 
-    Exits 1 if only some addresses respond, or if an advertised address is unreachable from here.
+    Exits 1 if only some addresses respond, if an advertised address is unreachable from here, or if the addresses
+    lead to different clusters.
     """
     timeout_ms = int(timeout_seconds * 1000)
-    settings = replace(cluster_settings().connection, connect_timeout_ms=timeout_ms, request_timeout_ms=timeout_ms)
+    cluster = cluster_settings()
+    settings = replace(cluster.connection, connect_timeout_ms=timeout_ms, request_timeout_ms=timeout_ms)
 
     async def work() -> int:
         code = DONE
         rows: list[dict[str, object]] = []
         for host, port in parse_bootstrap(bootstrap):
             try:
-                row, advertised = await _ping(host, port, settings, count)
+                row, metadata, checks_identity = await _ping(host, port, settings, count)
             except ConnectionLost as error:
                 say_error(f"no response from {error.address}: {error.reason}")
                 code = FAILED
@@ -65,13 +68,19 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
                 rows.append(row)
                 if not as_json:
                     _print(row)
-                unreachable = await _find_unreachable(advertised, settings)
-                for address, reason in unreachable.items():
+                is_single = len(metadata.brokers) == 1
+                if is_single and cluster.use_bootstrap_address:
+                    continue
+                advice = f", or {USE_BOOTSTRAP_ADVICE}" if is_single else ""
+                for address, reason in (await _find_unreachable(metadata, settings, checks_identity)).items():
                     say_error(
                         f"a broker advertises {address}, which cannot be reached from here ({reason}): "
-                        "clients will fail; see advertised.listeners"
+                        f"clients will fail; see advertised.listeners{advice}"
                     )
                     code = FAILED
+        if len({row["cluster_id"] for row in rows}) > 1:
+            say_error("the bootstrap addresses lead to different clusters; clients use the first that responds")
+            code = FAILED
         if as_json and rows:
             print_json(rows)
         return code if rows else UNREACHABLE
@@ -80,22 +89,27 @@ def ping(count: int, timeout_seconds: float, as_json: bool, bootstrap: str) -> N
 
 
 async def _find_unreachable(
-    advertised: Sequence[MetadataResponseBroker], settings: ConnectionSettings
+    metadata: MetadataResponse, settings: ConnectionSettings, checks_identity: bool
 ) -> dict[str, str]:
     """Connect to each advertised address and return the failures with their reasons."""
     failures: dict[str, str] = {}
-    for broker in advertised:
+    for broker in metadata.brokers:
+        identity = Identity(metadata.cluster_id, broker.node_id, checks_identity) if metadata.cluster_id else None
         try:
-            await (await open_connection(broker.host, broker.port, settings)).close()
-        except ConnectionLost as error:
-            failures[error.address] = error.reason
+            await (await open_connection(broker.host, broker.port, settings, identity)).close()
+        except KafkaError as error:
+            reason = error.reason if isinstance(error, ConnectionLost) else str(error)
+            failures[format_address(broker.host, broker.port)] = reason
     return failures
 
 
 async def _ping(
     host: str, port: int, settings: ConnectionSettings, count: int
-) -> tuple[dict[str, object], Sequence[MetadataResponseBroker]]:
-    """Time the connection setup and `count` empty Metadata requests. Return the results and the advertised brokers."""
+) -> tuple[dict[str, object], MetadataResponse, bool]:
+    """Time the connection setup and `count` empty Metadata requests.
+
+    Return the results, the last response and `Connection.checks_identity`.
+    """
     started = time.perf_counter()
     connection = await open_connection(host, port, settings)
     connected_ms = (time.perf_counter() - started) * 1000
@@ -124,7 +138,7 @@ async def _ping(
             API[key].name: [low, high] for key, (low, high) in sorted(connection.versions.items()) if key in API
         },
     }
-    return row, response.brokers
+    return row, response, connection.checks_identity
 
 
 def _print(row: dict[str, object]) -> None:

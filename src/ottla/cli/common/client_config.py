@@ -24,6 +24,11 @@ from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
 
 _SOURCES: Final = "ottla.property_sources"
+_COMMON_FLAGS: Final = {
+    "bootstrap": "bootstrap.servers",
+    "registry": "schema.registry.url",
+    "use_bootstrap_address": "ottla.use.bootstrap.address",
+}
 
 
 def load_properties(profile: str | None, files: Sequence[str], overrides: Mapping[str, str]) -> ClientProperties:
@@ -76,7 +81,7 @@ def client_properties(**flags: str) -> ClientProperties:
     context = click.get_current_context(silent=True)
     if context is None:
         return ClientProperties()
-    flags |= {"bootstrap": "bootstrap.servers", "registry": "schema.registry.url"}
+    flags |= _COMMON_FLAGS
     sources = context.meta.get(_SOURCES, ())
     # The protocol in OTTLA_BOOTSTRAP belongs to that address, not to the cluster of a profile or file.
     has_address = any(canonical_name(name) == "bootstrap.servers" for source in sources for name in source)

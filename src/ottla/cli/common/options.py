@@ -60,7 +60,7 @@ class ClientOption(click.Option):
 
 
 def bootstrap_option(command: F) -> F:
-    """Add the client options: -b, -X, --config, --profile and -v.
+    """Add the client options: -b, -X, --config, --profile, --use-bootstrap-address and -v.
 
     The command receives only `bootstrap`; the others take effect through `cluster_settings`.
     """
@@ -88,6 +88,7 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         profile: str | None,
         client_files: tuple[str, ...],
         client_overrides: tuple[str, ...],
+        use_bootstrap_address: bool,
         verbose: bool,
         **arguments: Any,
     ) -> Any:
@@ -137,6 +138,12 @@ def _with_client_options(command: F, *file_flags: str) -> F:
             show_envvar=True,
             metavar="NAME",
             help="Read client properties from a named profile.",
+        ),
+        click.option(
+            "--use-bootstrap-address",
+            cls=ClientOption,
+            is_flag=True,
+            help="Ignore the address that a single broker advertises, as behind a forwarded or remapped port.",
         ),
         click.option("-v", "--verbose", cls=ClientOption, is_flag=True, help="Trace requests on standard error."),
     )

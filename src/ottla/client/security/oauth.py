@@ -15,6 +15,8 @@ from urllib.error import HTTPError
 from urllib.parse import quote_plus, urlencode, urlsplit
 from urllib.request import Request, url2pathname, urlopen
 
+from ottla._version import __version__
+from ottla.client.security.tokens import TokenCache, expiry_of
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError
 
@@ -24,6 +26,8 @@ MAX_RESPONSE_BYTES: Final = 1024 * 1024
 MAX_REASON_LENGTH: Final = 300
 REFRESH_AT: Final = 0.75
 """The fraction of a token's lifetime for which it is reused. Re-authentication comes later, so it gets a new token."""
+HEADERS: Final = {"Accept": "application/json", "User-Agent": f"ottla/{__version__}"}
+"""Gateways in front of identity providers block urllib's default User-Agent."""
 
 
 def token_source(properties: Mapping[str, str], jaas_options: Mapping[str, str]) -> Callable[[], str]:
@@ -32,7 +36,7 @@ def token_source(properties: Mapping[str, str], jaas_options: Mapping[str, str])
     if url.startswith("file:"):
         return partial(_file_token, url2pathname(urlsplit(url).path))
     if url:
-        return _ClientCredentials(url, properties, jaas_options)
+        return TokenCache(_ClientCredentials(url, properties, jaas_options), REFRESH_AT)
     try:
         claims, lifetime = _unsigned_claims(properties, jaas_options)
     except ValueError:
@@ -43,7 +47,7 @@ def token_source(properties: Mapping[str, str], jaas_options: Mapping[str, str])
 
 
 class _ClientCredentials:
-    """The client credentials grant (RFC 6749, section 4.4), with a cache."""
+    """The client credentials grant (RFC 6749, section 4.4)."""
 
     def __init__(self, url: str, properties: Mapping[str, str], options: Mapping[str, str]) -> None:
         prefix = "sasl.oauthbearer.client.credentials.client"
@@ -67,19 +71,11 @@ class _ClientCredentials:
             from ottla.security.tls.contexts import client_context
 
             self._tls = client_context(options)
-        self._cached = "", 0.0
 
-    def __call__(self) -> str:
-        token, refresh_at = self._cached
-        now = time.time()  # tokens also age while the machine is suspended
-        if now >= refresh_at:
-            token, lifetime = self._request()
-            self._cached = token, now + lifetime * REFRESH_AT
-        return token
-
-    def _request(self) -> tuple[str, float]:
-        """Raises `OSError` if a retry may succeed, otherwise `ValueError`."""
-        request = Request(self._url, self._body, {"Accept": "application/json"})
+    def __call__(self) -> tuple[str, float]:
+        """Return a new token and its expiry. Raises `OSError` if a retry may succeed, otherwise `ValueError`."""
+        now = time.time()
+        request = Request(self._url, self._body, HEADERS)
         request.add_unredirected_header("Authorization", self._authorization)
         try:
             with urlopen(request, timeout=TIMEOUT_SECONDS, context=self._tls) as response:
@@ -93,7 +89,8 @@ class _ClientCredentials:
             raise OSError(f"invalid HTTP response ({type(error).__name__})") from None
         try:
             document = json.loads(body)
-            return document["access_token"].strip(), float(document.get("expires_in") or 0)
+            token, lifetime = document["access_token"].strip(), float(document.get("expires_in") or 0)
+            return token, now + lifetime if lifetime else expiry_of(token)
         except (ValueError, KeyError, TypeError, AttributeError):
             raise ValueError("the token endpoint's response has no access_token") from None
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ottla.client.connection import Connection
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.security.tokens import HeldToken, expiry_of
 from ottla.client.validation import check_fields
 from ottla.errors import IllegalSaslState, KafkaError, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import ApiKey
@@ -67,19 +69,32 @@ class SaslOAuthBearer:
 
     Attributes:
         token: Returns a current bearer token, for every login and re-authentication. It may block or be async. If it
-            raises `OSError` the connection is retried; any other exception fails the authentication.
+            raises, the previous token is used until it expires. After that, `OSError` makes the client retry the
+            connection, and any other exception fails the authentication.
         extensions: SASL extensions (KIP-342), such as `logicalCluster`.
     """
 
     token: Callable[[], str | Awaitable[str]] = field(repr=False)
     extensions: Mapping[str, str] = field(default_factory=dict, repr=False)
+    _accepted: HeldToken = field(default_factory=HeldToken, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         check_fields(self)
 
     async def __call__(self, connection: Connection) -> None:
-        message = oauthbearer.client_message(await self._current_token(connection), self.extensions)
+        token = await self._current_token(connection)
+        message = oauthbearer.client_message(token, self.extensions)
         await _handshake(connection, "OAUTHBEARER")
+        try:
+            await self._present(connection, message)
+        except SaslAuthenticationFailed:
+            for holder in (self._accepted, self.token):  # it may have been revoked, so the next login needs a new one
+                if isinstance(holder, HeldToken):
+                    holder.discard(token)
+            raise
+        self._accepted.hold(token, expiry_of(token) or time.time() + connection.session_lifetime_ms / 1000)
+
+    async def _present(self, connection: Connection, message: bytes) -> None:
         if error := await _exchange(connection, message):
             with suppress(KafkaError):
                 await _exchange(connection, oauthbearer.ACKNOWLEDGE_FAILURE)
@@ -90,11 +105,13 @@ class SaslOAuthBearer:
             async with asyncio.timeout(connection.request_timeout_ms / 1000):
                 token = await asyncio.to_thread(self.token)
                 return token if isinstance(token, str) else await token
-        except OSError as error:
-            reason = f"cannot get a bearer token: {str(error) or type(error).__name__}"
-            raise ConnectionLost(connection.address, reason) from error
         except Exception as error:
-            raise SaslAuthenticationFailed(f"cannot get a bearer token: {error}") from error
+            if (held := self._accepted.despite(error)) is not None:
+                return held
+            reason = f"cannot get a bearer token: {str(error) or type(error).__name__}"
+            if isinstance(error, OSError):
+                raise ConnectionLost(connection.address, reason) from error
+            raise SaslAuthenticationFailed(reason) from error
 
 
 async def _handshake(connection: Connection, mechanism: str) -> None:
