@@ -1,85 +1,11 @@
-"""Run seeds of the simulation: `python -m tests.simulation --help`."""
+"""Run seeds of the broker's simulation: `python -m tests.simulation --help`."""
 
-import argparse
-import gc
-import os
-import random
 import sys
-import time
-import traceback
-import warnings
-from concurrent.futures import ProcessPoolExecutor
-from functools import partial
 
 from tests.simulation.faults import KINDS
+from tests.simulation.runner import main
 from tests.simulation.scenario import DRILLS, Scenario
-from tests.simulation.world import World
-
-REPLAY_EVERY = 50
-PROGRESS_EVERY = 25
-
-
-def run_seed(seed, options):
-    """Return the run's failure or None, and the digest of its responses."""
-    world = World(seed, is_traced=options.trace)
-    try:
-        world.run(lambda _: Scenario(world, options.without).run())
-    except Exception as error:
-        if options.trace:
-            traceback.print_exc(file=sys.stdout)
-        return f"at {world.loop.now:.3f} s: {type(error).__name__}: {error}", None
-    return None, world.digest.digest()
-
-
-def check_seed(seed, options):
-    """Return the failure or None, and the CPU seconds used."""
-    started = time.process_time()
-    # Killed processes leave coroutines and generators behind, which fail when they are collected.
-    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-    sys.unraisablehook = lambda _: None
-    failure, digest = run_seed(seed, options)
-    is_replayed = failure is None and seed % REPLAY_EVERY == 0 and not options.trace
-    if is_replayed and run_seed(seed, options) != (None, digest):
-        failure = "a second run gave different responses"
-    gc.collect()
-    return failure, time.process_time() - started
-
-
-def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description="Simulate a broker under faults.")
-    parser.add_argument("seeds", type=int, nargs="*", help="the seeds to run (default: a random one)")
-    parser.add_argument("--count", type=int, default=1, help="run this many consecutive seeds from each")
-    parser.add_argument("--workers", type=int, default=1, help="the number of processes")
-    parser.add_argument("--trace", action="store_true", help="print requests, responses, faults and the broker's log")
-    parser.add_argument(
-        "--without",
-        nargs="+",
-        default=(),
-        choices=[*KINDS, *(drill.__name__ for drill in DRILLS)],
-        metavar="NAME",
-        help="leave out faults and drills: %(choices)s",
-    )
-    options = parser.parse_args()
-    firsts = options.seeds or [random.randrange(10**9)]
-    seeds = [first + number for first in firsts for number in range(options.count)]
-    failures = cpu_seconds = 0
-    gc.freeze()
-    with ProcessPoolExecutor(options.workers) as pool:
-        results = (pool.map if options.workers > 1 else map)(partial(check_seed, options=options), seeds)
-        for count, (seed, (failure, seconds)) in enumerate(zip(seeds, results, strict=True), 1):
-            cpu_seconds += seconds
-            if failure is not None:
-                failures += 1
-                print(f"seed {seed} {failure}", flush=True)
-            if count % PROGRESS_EVERY == 0:
-                print(f"{count} seeds run, {failures} failed", file=sys.stderr)
-    print(f"{len(seeds) - failures} of {len(seeds)} seeds from {seeds[0]} passed in {cpu_seconds:.1f} CPU seconds")
-    if failures and not options.trace:
-        print(f"replay one with: {parser.prog} SEED --trace", *options.without and ["--without", *options.without])
-    return bool(failures)
-
 
 if __name__ == "__main__":
-    if os.environ.get("PYTHONHASHSEED") != "0":  # it decides the order of sets
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
-    sys.exit(main())
+    optional = [*KINDS, *(drill.__name__ for drill in DRILLS)]
+    sys.exit(main(__package__, "Simulate a broker under faults.", Scenario, optional))

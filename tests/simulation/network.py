@@ -36,11 +36,11 @@ class SimulatedListener(Listener):
 class Transport(asyncio.Transport):
     """The broker's end of a connection."""
 
-    def __init__(self, world, process):
+    def __init__(self, world, process, listener=0):
         super().__init__({"socket": SimpleNamespace(fileno=lambda: -1), "peername": ("127.0.0.1", 1)})
         self._world = world
         self._process = process
-        self._stream = process.server.listeners[0].accept()
+        self._stream = process.server.listeners[listener].accept()
         self._input, self._output = bytearray(), bytearray()
         self._responses = deque()
         self._is_reading, self._is_closed = True, False
