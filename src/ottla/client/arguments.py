@@ -63,6 +63,16 @@ def _as_pair(header: object) -> tuple[Any, ...]:
     raise wrong_type("an item of headers", header, "a pair of name and value")
 
 
+def batch_limit(max_records: int | None) -> int:
+    """Check the `max_records` of a poll, where None means no limit."""
+    if max_records is None:
+        return INT32_MAX
+    limit: int = max_records if type(max_records) is int else conform("max_records", max_records, int)
+    if limit < 1:
+        raise ValueError(f"max_records must be at least 1, not {limit}")
+    return limit
+
+
 def poll_timeout_ms(timeout_ms: float | None) -> int | None:
     """Return a poll's timeout, or None for no limit. A negative one is a deadline that has passed."""
     if timeout_ms is None:

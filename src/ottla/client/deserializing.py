@@ -38,8 +38,10 @@ class Preparations:
             task.result()
         return self._task is not None
 
-    def for_record(self, key: bytes | None, value: bytes | None, headers: Headers) -> Deserializers | None:
-        """Return a record's deserializers, or start to prepare one and return None."""
+    def for_record(
+        self, key: bytes | None, value: bytes | None, headers: Headers, *, prepares: bool = True
+    ) -> Deserializers | None:
+        """Return a record's deserializers, or None if one is not ready. `prepares` then starts its preparation."""
         found: list[Deserializer | None] = []
         for given, data, is_key in ((self._key, key, True), (self._value, value, False)):
             if not isinstance(given, PreparedDeserializer):
@@ -49,8 +51,9 @@ class Preparations:
             elif (function := given.prepared(data, headers, is_key=is_key)) is not None:
                 found.append(function)
             else:
-                self._task = asyncio.create_task(given.prepare(data, headers, is_key=is_key))
-                self._task.add_done_callback(self._on_done)
+                if prepares:
+                    self._task = asyncio.create_task(given.prepare(data, headers, is_key=is_key))
+                    self._task.add_done_callback(self._on_done)
                 return None
         return Deserializers(*found)
 

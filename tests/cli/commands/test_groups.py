@@ -62,8 +62,32 @@ def test_a_group_reads_in_pieces_and_commits_what_is_out(ottla: Ottla, address: 
     assert committed(address, f"pieces-{protocol}") == {0: 3, 1: 3}
 
 
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_group_reads_what_is_waiting_commits_and_stops(ottla: Ottla, address: str, protocol: str) -> None:
+    commit(address, f"waiting-{protocol}", p0=2)
+    words = ("consume", "shared", "--group", f"waiting-{protocol}", "--protocol", protocol, "--until", "end")
+
+    first, second = ottla(*words), ottla(*words)
+
+    assert (first.code, sorted(first.out.split())) == (0, ["a", "b", "c", "c"])
+    assert (second.code, second.out) == (0, "")
+    assert committed(address, f"waiting-{protocol}") == {0: 3, 1: 3}
+
+
+def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> None:
+    start_ms = 1_700_000_000_000
+    lines = "".join(json.dumps({"value": str(n), "timestamp_ms": start_ms + n}) + "\n" for n in range(6))
+    ottla("topics", "create", "ticks")
+    ottla("produce", "ticks", "--input", "json", stdin=lines.encode())
+
+    read = ottla("consume", "ticks", "-g", "timed", "--from", f"@{start_ms + 1}", "--until", f"@{start_ms + 4}")
+
+    assert read.out.split() == ["1", "2", "3"]
+    assert committed(address, "timed") == {0: 4}
+
+
 def test_groups_read_whole_topics(ottla: Ottla) -> None:
-    for words in (["--partition", "0"], ["--until", "end"], ["--from", "5"]):
+    for words in (["--partition", "0"], ["--from", "5"]):
         assert ottla("consume", "shared", "--group", "g", *words).code == 2
 
 

@@ -13,6 +13,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedBroker, ScriptedCluster, hang_up, refuse_to_find, settings
+from tests.client.scripted_group import GroupCluster
 
 
 async def commit(cluster: ScriptedCluster, offset: int) -> None:
@@ -121,7 +122,7 @@ def test_a_group_that_is_forbidden_is_an_error_at_once() -> None:
 
 def test_a_commit_carries_the_leader_epoch_of_what_was_read() -> None:
     """So that whoever goes on from there finds out when the log was cut off meanwhile (KIP-320)."""
-    scripted = ScriptedCluster()
+    scripted = GroupCluster()
     scripted.logs[0].leader_epoch = 6
     scripted.fill(0, b"a", b"b")
 

@@ -11,26 +11,32 @@ Records are prefetched within a memory limit. The position advances when a recor
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+import sys
+from asyncio import current_task
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from ottla.client.arguments import (
     Partitions,
     Topics,
+    batch_limit,
     flatten_partitions,
     flatten_topics,
     poll_timeout_ms,
     subscribed_topics,
 )
 from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher, FetchSettings
+from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.unfinished import has_task_finished
 from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -39,15 +45,17 @@ from ottla.client.list_offsets import OffsetAndTimestamp, OffsetResults, list_of
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock
-from ottla.config.offset_reset import OffsetReset
-from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.config.offset_reset import NO_RESET, OffsetReset
+from ottla.errors import GroupIdNotFound, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.times import check_timestamp
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
 
 
 T = TypeVar("T")
+Borrowed = tuple[ConsumerRecord, Loan]
 
 
 @checked_arguments
@@ -103,6 +111,11 @@ class Consumer:
         self._group: GroupConsumer | None = None
         self._is_closed = False
         self._deferred_close: asyncio.Task[None] | None = None
+        self._backlog: Backlog | None = None
+        self._subscriber: asyncio.Task[Any] | None = None
+        self._reader: asyncio.Task[Any] | None = None
+        """The task that polled last."""
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     # ---- lifecycle
 
@@ -117,10 +130,17 @@ class Consumer:
     async def close(self) -> None:
         """Auto-commit if enabled, leave the group and disconnect.
 
+        The last record or batch is committed only if the task that read it closes the consumer, and is not handling
+        an exception.
+
         Iteration ends in all tasks, and other pending calls raise `ClientClosed`. An exception from the rebalance
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
         """
         self._cluster.check_loop()
+        self._unread_unfinished(sys.exception())
+        await self._close()
+
+    async def _close(self) -> None:
         self._is_closed = True
         if self._preparations is not None:
             self._preparations.cancel()
@@ -134,7 +154,8 @@ class Consumer:
 
     async def _shut_down(self) -> None:
         try:
-            await self.unsubscribe()
+            if self._group is not None:
+                await self._group.unsubscribe()
         finally:
             await asyncio.gather(self._fetcher.close(), self._cluster.close())
             self._cluster.reopen()
@@ -155,38 +176,58 @@ class Consumer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if error is not None and not isinstance(error, SystemExit | GeneratorExit):
-            self._collector.unread_last()  # its processing was interrupted, so it must not be auto-committed
-        await self.close()
+        self._cluster.check_loop()
+        self._unread_unfinished(error)
+        await self._close()
+
+    def _unread_unfinished(self, error: BaseException | None, kept: Collection[TopicPartition] = ()) -> None:
+        """Before partitions are given up, keep the last result out of commits unless it has been processed."""
+        self._collector.recall()
+        if self._collector.last_returned is not None:
+            is_finished = error is None and has_task_finished(self._reader, self._subscriber)
+            settle_last(self, is_finished=is_finished, kept=kept)
 
     # ---- assignment
 
     async def assign(self, partitions: Iterable[TopicPartition]) -> None:
-        """Replace the assignment. Retained partitions keep their position; new ones start at `auto_offset_reset`.
+        """Replace the assignment. Retained partitions keep their position.
+
+        New ones start at the group's committed offset if there is one, or else at `auto_offset_reset`. With a group,
+        auto-commit applies as it does to a member.
 
         Args:
             partitions: The partitions to read.
 
         Raises:
             UnknownTopicOrPartition: A partition does not exist.
+            KafkaError: The committed offsets could not be fetched.
             ValueError: The consumer is subscribed.
         """
         if self._group is not None and self._group.is_subscribed:
             raise ValueError("this consumer has subscribed; its group assigns its partitions")
         wanted = list(dict.fromkeys(partitions))
         await self._know_topics(wanted)
+        if any(partition.partition >= len(self._cluster.topics[partition.topic].partitions) for partition in wanted):
+            await self._cluster.refresh()  # the topic may have grown
+            await self._know_topics(wanted)
         for partition in wanted:
             count = len(self._cluster.topics[partition.topic].partitions)
             if not 0 <= partition.partition < count:
                 raise UnknownTopicOrPartition(f"{partition} does not exist; the topic has {count} partitions")
-        default = self._reset.timestamp_ms()
-        for state in self._set_assignment(wanted):
-            if default is not None:
-                state.seek_to_time(default)
+        self._unread_unfinished(sys.exception(), kept=wanted)
+        self._subscriber = current_task()
+        if self._group_settings is not None:
+            await self._require_group().assign_manually(wanted)
+        else:
+            default = self._reset.timestamp_ms()
+            for state in self._set_assignment(wanted):
+                if default is not None:
+                    state.seek_to_time(default)
         self._fetcher.kick_soon()
 
     def _set_assignment(self, wanted: Sequence[TopicPartition]) -> Sequence[PartitionState]:
         """Replace the assignment and return the new partitions, which have no position yet."""
+        self._collector.recall()
         before = dict(self._subscription.states)
         new = self._subscription.assign(wanted)
         for partition in before.keys() - self._subscription.states.keys():
@@ -204,9 +245,7 @@ class Consumer:
             UnknownTopicOrPartition: A topic does not exist.
             ValueError: The consumer is subscribed.
         """
-        names = flatten_topics(topics)
-        await self._cluster.load_topics(names)
-        await self.assign([partition for topic in names for partition in await self.partitions_of(topic)])
+        await self.assign(await partitions_of_topics(self, topics))
 
     async def partitions_of(self, topic: str) -> list[TopicPartition]:
         """Look up a topic's partitions.
@@ -244,13 +283,19 @@ class Consumer:
             ValueError: There is no group, neither topic nor pattern, an illegal name, or an unsupported pattern.
         """
         self._check_open()
-        await self._require_group().subscribe(subscribed_topics(topics), pattern, listener or RebalanceListener())
+        group, names = self._require_group(), subscribed_topics(topics)
+        self._unread_unfinished(sys.exception())
+        self._subscriber = current_task()
+        await group.subscribe(names, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
-        """Auto-commit if enabled and leave the group. Pending polls raise `NotAssigned`."""
+        """Auto-commit as `close` does, leave the group and drop all partitions. Pending polls raise `NotAssigned`."""
         self._cluster.check_loop()
+        self._unread_unfinished(sys.exception())
         if self._group is not None:
             await self._group.unsubscribe()
+        if self._group is None or not self._group.is_subscribed:
+            self._set_assignment([])
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets for the group.
@@ -262,8 +307,13 @@ class Consumer:
             KafkaError: The coordinator rejected an offset.
             ValueError: The consumer has no group.
         """
-        self._collector.last_returned = None
-        await self._require_group().commit(None if offsets is None else with_metadata(offsets))
+        group = self._require_group()
+        wanted = None if offsets is None else with_metadata(offsets)
+        if wanted is None:
+            self._collector.acknowledge()
+        for partition, committed in (wanted or {}).items():
+            self._collector.acknowledge_before(partition, committed.offset)
+        await group.commit(wanted)
 
     def group_metadata(self) -> GroupMetadata:
         """Identify this consumer for `Producer.send_offsets_to_transaction`.
@@ -348,6 +398,7 @@ class Consumer:
         state = self._subscription.state(partition)
         self._collector.forget(state)
         state.seek(target.offset, target.leader_epoch)
+        state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
         self._fetcher.kick_soon()
 
     def seek_to_beginning(self, *partitions: Partitions) -> None:
@@ -381,7 +432,9 @@ class Consumer:
 
         Raises:
             NotAssigned: A partition is not assigned.
+            ValueError: The time seems to be in another unit.
         """
+        check_timestamp("timestamp_ms", timestamp_ms)
         self._seek_to_time(partitions, timestamp_ms)
 
     def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
@@ -405,10 +458,9 @@ class Consumer:
             NotAssigned: The partition is not assigned.
             KafkaError: The lookup failed.
         """
-        state = self._subscription.state(partition)
-        if state.reset_timestamp_ms is None and not state.has_position:
-            raise OffsetOutOfRange(f"{partition} has no position and auto_offset_reset is none; seek first")
+        self._collector.recall()
         while not (state := self._subscription.state(partition)).has_position:
+            _check_position(state)
             self._check_open()
             self._fetcher.kick_soon()
             self._buffer.raise_error_of(partition)
@@ -428,6 +480,7 @@ class Consumer:
         Raises:
             NotAssigned: The partition is not assigned.
         """
+        self._collector.recall()
         state = self._subscription.state(partition)
         return state.position if state.has_position else None
 
@@ -472,7 +525,10 @@ class Consumer:
 
         Raises:
             KafkaError: A lookup failed.
+            ValueError: A time seems to be in another unit.
         """
+        for partition, timestamp_ms in timestamps_ms.items():
+            check_timestamp(f"the timestamp of {partition}", timestamp_ms)
         await self._know_topics(timestamps_ms)
         results = _or_raise(await list_offsets(self._cluster, timestamps_ms, self._settings.isolation_level))
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
@@ -539,7 +595,7 @@ class Consumer:
 
     @hot_path
     def lag(self, partition: TopicPartition) -> int | None:
-        """Get the distance from the position to the high watermark.
+        """Get the distance from the position to the high watermark, or under READ_COMMITTED the last stable offset.
 
         Args:
             partition: An assigned partition.
@@ -550,16 +606,21 @@ class Consumer:
         Raises:
             NotAssigned: The partition is not assigned.
         """
-        return self._subscription.state(partition).lag
+        self._collector.recall()
+        state = self._subscription.state(partition)
+        return state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
 
     # ---- records
 
     @hot_path
-    async def next_batch(self, timeout_ms: int | None = None) -> ConsumerBatch | None:
+    async def next_batch(
+        self, timeout_ms: int | None = None, *, max_records: int | None = None
+    ) -> ConsumerBatch | None:
         """Read the next batch of any assigned partition. This is much cheaper than reading single records.
 
         Args:
             timeout_ms: How long to wait; None waits indefinitely.
+            max_records: The most records to return. By default a batch is as large as its producer made it.
 
         Returns:
             The batch, or None on timeout.
@@ -570,7 +631,7 @@ class Consumer:
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
-        return await self._poll(self._collector.take_batch, timeout_ms)
+        return await self._poll(partial(self._collector.take_batch, batch_limit(max_records)), timeout_ms)
 
     @hot_path
     async def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
@@ -593,7 +654,8 @@ class Consumer:
             deserialize = conform("deserialize", deserialize, bool)
         if deserialize and self._preparations is not None:
             return await self._poll(self._take_deserialized, timeout_ms)
-        self._cluster.check_loop()
+        if current_task(self._loop) is not self._reader:
+            self._set_reader()
         self._collector.last_returned = None
         if not self._is_closed and (self._group is None or self._group.try_poll()):
             record = self._collector.take_record(deserialize)
@@ -601,17 +663,82 @@ class Consumer:
                 return record
         return await self._poll(partial(self._collector.take_record, deserialize), timeout_ms)
 
-    async def batches(self) -> AsyncIterator[ConsumerBatch]:
-        """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`."""
-        while (batch := await self._poll(self._collector.take_batch, None, ends_on_close=True)) is not None:
-            yield batch
+    def batches(self, *, max_records: int | None = None, until_end: bool = False) -> AsyncIterator[ConsumerBatch]:
+        """Iterate over batches until the consumer is closed. Raises the errors of `next_batch`.
+
+        Args:
+            max_records: The most records in a batch.
+            until_end: As for `records`.
+
+        Returns:
+            The iterator.
+        """
+        limit = batch_limit(max_records)
+        return self._iterate(lambda count: self._collector.take_batch(min(count, limit)), until_end=until_end)
+
+    def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord]:
+        """Iterate over records until the consumer is closed. Raises the errors of `next_record`.
+
+        Args:
+            until_end: Read only the records that are waiting, then auto-commit if enabled and stop. A member first
+                waits for its assignment. Paused partitions are left out.
+
+        Returns:
+            The iterator.
+        """
+        take = self._collector.take_record if self._preparations is None else self._take_deserialized
+        return self._iterate(lambda _: take(), until_end=True) if until_end else self
+
+    async def _iterate(self, take: Callable[[int], T | None], *, until_end: bool) -> AsyncIterator[T]:
+        backlog = open_backlog(self) if until_end else None
+        try:
+            while (result := await self._next(take, None, backlog)) is not None:
+                yield result
+        except ClientClosed:
+            if not self._is_closed:
+                raise
+        finally:
+            if backlog is not None:
+                backlog.close()
+
+    async def _next(self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None) -> T | None:
+        """Poll, telling `take` the most records it may take. At the end of a backlog, auto-commit and return None."""
+        if backlog is None:
+            return await self._poll(partial(take, sys.maxsize), timeout_ms)
+        result = await backlog.next(take)
+        if result is None and self._group is not None and self._group.auto_commits:
+            await self.commit()
+        return result
+
+    async def _is_settled(self, partitions: Sequence[TopicPartition]) -> bool:
+        """Return whether the assignment is final for now, and each of `partitions` that still exists has an owner."""
+        from ottla.client.admin.groups import Groups  # imported lazily, like the group
+
+        if self._group is None or not self._group.is_subscribed:
+            return True
+        group_id, member_id = self._group.group_id, self._group.identity.member_id
+        if not member_id:
+            return False
+        group = (await Groups(self._cluster).describe([group_id]))[group_id]
+        if isinstance(group, GroupIdNotFound):
+            return False
+        if isinstance(group, KafkaError):
+            raise group
+        assignments = {member.member_id: set(member.assignment or ()) for member in group.members}
+        unowned = set(partitions).difference(*assignments.values())  # as between two cooperative rounds
+        return (
+            group.state == "Stable"
+            and assignments.get(member_id) == set(self._subscription.states)
+            and not any(self._cluster.leader_of(partition) is not None for partition in unowned)
+        )
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> ConsumerRecord:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
-        self._cluster.check_loop()
+        if current_task(self._loop) is not self._reader:
+            self._set_reader()
         self._collector.last_returned = None
         if self._preparations is None and not self._is_closed and (self._group is None or self._group.try_poll()):
             record = self._collector.take_record()
@@ -622,6 +749,11 @@ class Consumer:
         if record is None:
             raise StopAsyncIteration
         return record
+
+    def _set_reader(self) -> None:
+        self._cluster.check_loop()
+        self._loop = asyncio.get_running_loop()
+        self._reader = current_task(self._loop)
 
     def _take_prepared(self) -> tuple[ConsumerRecord, Deserializers] | None:
         assert self._preparations is not None
@@ -635,13 +767,37 @@ class Consumer:
         taken = self._take_prepared()
         return None if taken is None else self._collector.deserialize(taken[0], *taken[1])
 
+    def _take_with_loan(self, max_records: int, *, prepares: bool) -> Borrowed | None:
+        """Take a raw record, and lend those after it whose deserializers are ready."""
+        preparations, collector = self._preparations, self._collector
+        functions: dict[int, Deserializers] = {}
+        collector.widen()
+        if preparations is None or not prepares:
+            record = collector.take_record(False)
+        elif (taken := self._take_prepared()) is None:
+            return None
+        else:
+            record, functions[taken[0].offset] = taken
+        if record is None:
+            return None
+        records = collector.lendable(max_records - 1)
+        if preparations is not None:
+            for index, one in enumerate(records):
+                if (found := preparations.for_record(one.key, one.value, one.headers, prepares=False)) is None:
+                    del records[index:]
+                    break
+                functions[one.offset] = found
+        loan = Loan(records, functions)
+        collector.lend(loan)
+        return record, loan
+
     async def _poll(
         self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
     ) -> T | None:
         """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
-        self._cluster.check_loop()
+        self._set_reader()
         timeout_ms = poll_timeout_ms(timeout_ms)
-        self._collector.last_returned = None
+        self._collector.acknowledge()
         deadline = None if timeout_ms is None else asyncio.get_running_loop().time() + timeout_ms / 1000
         has_time = True
         while True:
@@ -652,23 +808,74 @@ class Consumer:
                 if ends_on_close:
                     return None
                 raise ClientClosed
+            self._reader = current_task(self._loop)  # others may have polled meanwhile
             result = take()
             if result is not None or not has_time:
                 return result
+            for state in self._subscription.states.values() if self._settings.auto_offset_reset == NO_RESET else ():
+                if not state.is_paused:
+                    _check_position(state)
             if not self._subscription.states and (group is None or not group.is_subscribed):
                 raise NotAssigned("nothing is assigned to this consumer; call subscribe, assign or assign_topics first")
             change = self._buffer.wait_until(deadline)
             has_time = await (change if group is None else group.wait(change))
 
 
-async def next_prepared(consumer: Consumer, timeout_ms: int | None) -> tuple[ConsumerRecord, Deserializers] | None:
-    """Read a raw record once its `PreparedDeserializer`s are ready. For callers that run them themselves."""
-    return await consumer._poll(consumer._take_prepared, timeout_ms)
+async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> list[TopicPartition]:
+    """Look up the partitions of several topics with one request."""
+    names = flatten_topics(topics)
+    await consumer._cluster.load_topics(names)
+    return [partition for topic in names for partition in await consumer.partitions_of(topic)]
+
+
+def open_backlog(consumer: Consumer, until_ms: int | None = None) -> Backlog:
+    """Begin to read up to the current ends, or up to a time. This closes an earlier backlog."""
+    if consumer._backlog is not None:
+        consumer._backlog.close()
+    consumer._backlog = Backlog(
+        consumer,
+        consumer._subscription,
+        consumer._collector,
+        poll=consumer._poll,
+        is_settled=consumer._is_settled,
+        until_ms=until_ms,
+    )
+    return consumer._backlog
+
+
+async def borrow_records(
+    consumer: Consumer, backlog: Backlog | None, timeout_ms: int | None, *, prepares: bool
+) -> Borrowed | None:
+    """Read a raw record for another thread, with a loan of those that follow it."""
+    return await consumer._next(partial(consumer._take_with_loan, prepares=prepares), timeout_ms, backlog)
+
+
+async def next_batch_of(
+    consumer: Consumer, backlog: Backlog | None, limit: int, timeout_ms: int | None
+) -> ConsumerBatch | None:
+    """Read a batch of at most `limit` records, from a backlog if one is given."""
+    return await consumer._next(lambda count: consumer._collector.take_batch(min(count, limit)), timeout_ms, backlog)
+
+
+def settle_last(consumer: Consumer, *, is_finished: bool, kept: Collection[TopicPartition] = ()) -> None:
+    """Confirm or unread the last result, unless its partition is `kept`. For callers on other threads."""
+    collector = consumer._collector
+    collector.recall()
+    if collector.last_returned is not None and collector.last_returned[0].partition not in kept:
+        if not is_finished:
+            collector.unread_last()
+            consumer._fetcher.kick_soon()
+        collector.acknowledge()
 
 
 def hold_position(consumer: Consumer) -> None:
     """Keep the last record out of commits until the next poll. For callers that run deserializers themselves."""
     consumer._collector.hold_position()
+
+
+def _check_position(state: PartitionState) -> None:
+    if state.reset_timestamp_ms is None and not state.has_position:
+        raise OffsetOutOfRange(f"{state.partition} has no offset to start at and auto_offset_reset is none; seek first")
 
 
 def _with_overrides(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.client.consumer.subscription import PartitionState
@@ -68,6 +69,14 @@ class FetchedPartition:
         if self._reader.problem is not None:
             raise describe_problem(self.partition, self._reader.problem)
         return records
+
+    def more_records(self, leader_epoch: int) -> list[Record]:
+        """Like `next_records`, but return nothing at a corrupt batch, or if records of another epoch may follow."""
+        last = self._batches[-1]
+        if self.leader_epoch == leader_epoch and isinstance(last, RecordBatch):
+            with suppress(KafkaError):  # `next_records` raises it again
+                return self.next_records() if last.partition_leader_epoch == leader_epoch else []
+        return []
 
 
 def describe_problem(partition: TopicPartition, problem: Problem) -> KafkaError:

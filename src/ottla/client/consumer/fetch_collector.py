@@ -6,14 +6,21 @@ returned batch is parked while its partition is paused and dropped on a seek.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Final
 
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
+from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.serializers import Deserializer
+from ottla.model import TopicPartition
 from ottla.records.record import Record
+
+MIN_LOAN_RECORDS: Final = 8
+MAX_LOAN_RECORDS: Final = 4096
 
 
 class OpenBatch:
@@ -27,6 +34,11 @@ class OpenBatch:
         self.topic, self.partition = batch.partition
         self.index = 0
         self.last_index = len(batch.records) - 1
+
+    def record_of(self, row: Record) -> ConsumerRecord:
+        return new_tuple(
+            ConsumerRecord, (self.topic, self.partition, row.offset, row.timestamp, row.key, row.value, row.headers)
+        )
 
 
 class FetchCollector:
@@ -47,49 +59,64 @@ class FetchCollector:
         self._fetched: FetchedPartition | None = None
         self._opened: OpenBatch | None = None
         self._parked: list[OpenBatch] = []
+        self._loan: Loan | None = None
+        self._loan_records = MIN_LOAN_RECORDS
         self.last_returned: tuple[PartitionState, int, int] | None = None
         """The partition, seek count and first offset of the result that the application may still be processing."""
 
-    def take_batch(self) -> ConsumerBatch | None:
-        """Return the next batch, or the rest of a partly returned one. Raises a partition's error."""
-        opened = self._opened or self._unpark() or self._open_next()
+    def take_batch(self, max_records: int | None = None) -> ConsumerBatch | None:
+        """Return the next batch, or a part of it. Raises a partition's error."""
+        opened = self._open()
         if opened is None:
             return None
-        self._opened = None
-        state, batch = opened.state, opened.batch
-        self.last_returned = (state, state.seek_count, batch.records[opened.index].offset)
-        state.position = batch.next_offset
-        return replace(batch, records=batch.records[opened.index :]) if opened.index else batch
+        state, batch, start = opened.state, opened.batch, opened.index
+        self.last_returned = (state, state.seek_count, batch.records[start].offset)
+        if max_records is not None and max_records <= opened.last_index - start:
+            self._advance(opened, max_records)
+            return replace(batch, records=batch.records[start : opened.index], next_offset=state.position)
+        self._advance(opened, opened.last_index - start + 1)
+        return replace(batch, records=batch.records[start:]) if start else batch
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.
 
         `deserialize` is the application's truth value, which compiled code would reject as a `bool`.
         """
-        opened = self._opened = self._opened or self._unpark() or self._open_next()
+        opened = self._open()
         if opened is None:
             return None
-        state, index = opened.state, opened.index
-        row = opened.batch.records[index]
-        offset = row.offset
-        record = new_tuple(
-            ConsumerRecord, (opened.topic, opened.partition, offset, row.timestamp, row.key, row.value, row.headers)
-        )
-        self.last_returned = (state, state.seek_count, offset)
-        if index < opened.last_index:
-            opened.index = index + 1
-            state.position = offset + 1
-        else:
-            state.position = opened.batch.next_offset
-            self.forget(state)
+        row = opened.batch.records[opened.index]
+        record = opened.record_of(row)
+        self.last_returned = (opened.state, opened.state.seek_count, row.offset)
+        self._advance(opened, 1)
         if not deserialize or (self._key_deserializer is None and self._value_deserializer is None):
             return record
         return self.deserialize(record, self._key_deserializer, self._value_deserializer)
 
+    def _advance(self, opened: OpenBatch, count: int) -> None:
+        opened.index += count
+        if opened.index <= opened.last_index:
+            opened.state.position = opened.batch.records[opened.index - 1].offset + 1
+        else:
+            opened.state.position = opened.batch.next_offset
+            self._opened = None
+
     def peek_record(self) -> Record | None:
         """Return what `take_record` would take next, without advancing. Raises a partition's error."""
-        opened = self._opened = self._opened or self._unpark() or self._open_next()
+        opened = self._open()
         return None if opened is None else opened.batch.records[opened.index]
+
+    def peek_partition(self) -> PartitionState | None:
+        """Return the partition of the next record. Raises a partition's error."""
+        opened = self._open()
+        return None if opened is None else opened.state
+
+    def count_before(self, offset: int) -> int:
+        """Return how many of the open batch's remaining records are below `offset`."""
+        opened = self._open()
+        if opened is None:
+            return 0
+        return bisect_left(opened.batch.records, offset, opened.index, key=_offset_of) - opened.index
 
     def deserialize(
         self, record: ConsumerRecord, key: Deserializer | None, value: Deserializer | None
@@ -107,6 +134,7 @@ class FetchCollector:
 
     def hold_position(self) -> None:
         """Keep `last_returned` out of commits until reading continues after it."""
+        self.recall()
         if self.last_returned is not None:
             state, seek_count, offset = self.last_returned
             if state.seek_count == seek_count:
@@ -114,11 +142,32 @@ class FetchCollector:
 
     def unread_last(self) -> None:
         """Move the position back to `last_returned`, unless the application has moved it since."""
+        self.recall()
         if self.last_returned is not None:
             state, seek_count, offset = self.last_returned
             if state.seek_count == seek_count:
                 self.forget(state)
                 state.seek(offset)
+
+    def acknowledge(self) -> None:
+        """Note that the application has finished with everything that it received."""
+        self.recall()
+        self.last_returned = None
+
+    def acknowledge_before(self, partition: TopicPartition, offset: int) -> None:
+        """Note that the application has finished with a partition's records below `offset`."""
+        self.recall()
+        if self.last_returned is not None:
+            state, seek_count, first = self.last_returned
+            if state.partition == partition:
+                self.last_returned = None if offset >= state.position else (state, seek_count, max(first, offset))
+
+    def _open(self) -> OpenBatch | None:
+        if self._loan is not None:
+            self.recall()
+        if self._opened is None:
+            self._opened = self._unpark() or self._open_next()
+        return self._opened
 
     def _open_next(self) -> OpenBatch | None:
         while (fetched := self._usable_fetched()) is not None:
@@ -146,16 +195,63 @@ class FetchCollector:
         self._fetched = self._buffer.take()
         return self._fetched
 
+    # ---- loans
+
+    def widen(self) -> None:
+        """Join the following batches to the open one, so that small batches do not mean small loans."""
+        opened, fetched = self._open(), self._fetched
+        if opened is None or fetched is None or fetched.state is not opened.state or fetched.is_outdated:
+            return
+        batch = opened.batch
+        missing = self._loan_records - (opened.last_index - opened.index)
+        added: list[Record] = []
+        next_offset = batch.next_offset
+        while len(added) < missing and (more := fetched.more_records(batch.leader_epoch)):
+            added += more
+            next_offset = fetched.next_offset
+        if added:
+            joined = replace(batch, records=[*batch.records[opened.index :], *added], next_offset=next_offset)
+            self._opened = OpenBatch(opened.state, joined)
+
+    def lendable(self, max_records: int) -> list[ConsumerRecord]:
+        """Return the open batch's next records without advancing, about as many as the application takes in time."""
+        opened = self._opened
+        if opened is None:
+            return []
+        end = opened.index + min(max_records, self._loan_records)
+        return [opened.record_of(row) for row in opened.batch.records[opened.index : end]]
+
+    def lend(self, loan: Loan) -> None:
+        """Let other threads take the first records of `lendable`, until `recall`."""
+        self._loan = loan
+
+    def recall(self) -> None:
+        """End the loan, if there is one, and advance past the records that were taken from it."""
+        loan, opened = self._loan, self._opened
+        if loan is None:
+            return
+        self._loan = None
+        lent, taken = loan.size, loan.recall()
+        if taken < lent or taken == self._loan_records:
+            self._loan_records = min(MAX_LOAN_RECORDS, max(MIN_LOAN_RECORDS, 2 * taken))
+        if taken:
+            assert opened is not None
+            offset = opened.batch.records[opened.index + taken - 1].offset
+            self.last_returned = (opened.state, opened.state.seek_count, offset)
+            self._advance(opened, taken)
+
     # ---- seeking and pausing
 
     def forget(self, state: PartitionState) -> None:
         """Drop a partition's decoded records. Buffered data is invalidated by `seek_count`."""
+        self.recall()
         if self._opened is not None and self._opened.state is state:
             self._opened = None
         self._parked = [opened for opened in self._parked if opened.state is not state]
 
     def park(self, state: PartitionState) -> None:
         """Set aside the open batch of a paused partition."""
+        self.recall()
         if self._opened is not None and self._opened.state is state:
             self._parked.append(self._opened)
             self._opened = None
@@ -165,3 +261,7 @@ class FetchCollector:
             if not opened.state.is_paused:
                 return self._parked.pop(index)
         return None
+
+
+def _offset_of(row: Record) -> int:
+    return row.offset

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from typing import Final
 
@@ -12,6 +13,9 @@ from ottla.client.consumer.subscription import PartitionState
 from ottla.client.retry import Reaction, reaction_to
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicId
+
+_log = logging.getLogger(__name__)
 
 SHORT_RETRY_SECONDS: Final = 5.0
 """The retry time for corrupt data and deleted topics, which a failover does not explain."""
@@ -38,11 +42,29 @@ class FetchErrors:
             # Reset only on the leader's response, and only after the buffered records are consumed.
             state.retry_at = self._retry_at(1)
         elif isinstance(error, OffsetOutOfRange) and reset is not None:
-            state.seek_to_time(reset)
+            self.reset(state, reset, f"offset {state.position} is out of range")
         else:
             if reaction_to(error) is Reaction.REFRESH:
                 self._cluster.refresh_soon()
             self.fail(state, error)
+
+    def reset(self, state: PartitionState, timestamp_ms: int, reason: str) -> None:
+        """Move a position that is no longer valid, and log that records are skipped or read again."""
+        targets = {EARLIEST_TIMESTAMP: "the beginning", LATEST_TIMESTAMP: "the end"}
+        target = targets.get(timestamp_ms, f"timestamp {timestamp_ms}")
+        _log.warning("%s: %s; continuing at %s, so records may be skipped or repeated", state.partition, reason, target)
+        state.seek_to_time(timestamp_ms)
+
+    def restart(self, state: PartitionState, topic_id: TopicId) -> None:
+        """Leave the position in a deleted topic for the beginning of its successor, whose records are all new."""
+        reason = f"the topic was deleted at offset {state.position} and created again"
+        state.topic_id, state.initial_offset = topic_id, None
+        state.high_watermark = state.last_stable_offset = state.log_start_offset = -1
+        if self._reset.timestamp_ms() is not None:
+            self.reset(state, EARLIEST_TIMESTAMP, reason)
+        else:
+            state.seek(NO_OFFSET)
+            self._buffer.add_failure(state, OffsetOutOfRange(f"{reason}, and auto_offset_reset is none; seek first"))
 
     def fail(self, state: PartitionState, error: KafkaError) -> None:
         """Schedule a retry. Report the error if it is permanent or has lasted for `api_timeout_ms`."""

@@ -148,7 +148,9 @@ class Fetcher:
                 next_retry = state.retry_at if next_retry is None else min(next_retry, state.retry_at)
                 continue
             source = self._source_of(state, now)
-            if state.reset_timestamp_ms is not None or source is None:
+            if source is not None and not self._follow_topic(state):
+                must_drain = True
+            elif state.reset_timestamp_ms is not None or source is None:
                 must_find = True
             elif self._offsets.must_validate(state):
                 must_find = must_find or state.is_drained
@@ -166,6 +168,17 @@ class Fetcher:
         self._awaits_drain = must_drain or bool(full) or not has_space
         for node_id in due.keys() - full if has_space else ():
             self._start_fetch(node_id, due[node_id])
+
+    def _follow_topic(self, state: PartitionState) -> bool:
+        """Restart in a recreated topic. Return False while records of the deleted one are still buffered."""
+        topic_id = self._cluster.topics[state.partition.topic].topic_id
+        if topic_id in (state.topic_id, ZERO_TOPIC_ID):
+            return True
+        if state.topic_id == ZERO_TOPIC_ID or not state.has_position:
+            state.topic_id = topic_id
+        elif state.is_drained:
+            self._errors.restart(state, topic_id)
+        return state.topic_id == topic_id
 
     def _start_fetch(self, node_id: int, wanted: Mapping[TopicPartition, FetchPosition]) -> None:
         # Captured here because the application may seek or reassign before the task starts.

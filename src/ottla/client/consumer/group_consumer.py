@@ -31,7 +31,6 @@ from ottla.errors import (
     FencedMemberEpoch,
     IllegalGeneration,
     KafkaError,
-    OffsetOutOfRange,
     RebalanceInProgress,
     StaleMemberEpoch,
     UnknownMemberId,
@@ -84,6 +83,7 @@ class GroupConsumer:
         self._listener_task: asyncio.Task[object] | None = None
         self._error: Exception | None = None
         self._commits = 0
+        self._commits_in_transactions = False
         self.identity = NON_MEMBER
 
     # ---- lifecycle
@@ -91,6 +91,30 @@ class GroupConsumer:
     @property
     def is_subscribed(self) -> bool:
         return self._membership is not None
+
+    @property
+    def group_id(self) -> str:
+        return self._settings.group_id
+
+    @property
+    def auto_commits(self) -> bool:
+        """Without a subscription, a consumer that has never polled or that uses transactions does not."""
+        is_reading = self._gate.polls > 0 and not self._commits_in_transactions
+        return self._settings.enable_auto_commit and (self.is_subscribed or is_reading)
+
+    async def assign_manually(self, partitions: Sequence[TopicPartition]) -> None:
+        """Replace the assignment without joining. Removed partitions are auto-committed, added ones resume."""
+        async with self._subscription_lock:
+            if self.is_subscribed:
+                raise ValueError("this consumer has subscribed; its group assigns its partitions")
+            states = self._subscription.states
+            added = [partition for partition in partitions if partition not in states]
+            committed = await self.committed(added) if added else {}
+            await self._auto_commit(list(states.keys() - set(partitions)))
+            for state in self._set_assignment(partitions):
+                self.start_at(state, committed.get(state.partition))
+            if self._commit_timer is None:
+                self._set_commit_timer()
 
     async def subscribe(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
         """Join the group. Raises `ValueError` for an empty or unsupported subscription."""
@@ -104,6 +128,7 @@ class GroupConsumer:
             self._join(topics, pattern, listener)
 
     def _join(self, topics: Sequence[str], pattern: str | None, listener: RebalanceListener) -> None:
+        self._set_assignment([])
         self._listener = listener
         self._cluster.want(topics)
         self._membership = (
@@ -125,6 +150,7 @@ class GroupConsumer:
     async def _leave(self) -> None:
         membership, task = self._membership, self._task
         if membership is None or task is None:
+            await self._end_manual_commits()
             return
         try:
             self._gate.clear()
@@ -140,9 +166,17 @@ class GroupConsumer:
                 if pending is not None:
                     pending.cancel()
             self._gate.clear()
-            self._membership = self._task = self._failure = self._committing = None
+            self._membership = self._task = self._failure = self._committing = self._commit_timer = None
             self._is_commit_due = False
             self._set_assignment([])
+
+    async def _end_manual_commits(self) -> None:
+        if self._commit_timer is not None:
+            self._commit_timer.cancel()
+            self._commit_timer, self._is_commit_due = None, False
+            if self._committing is not None:
+                await asyncio.wait([self._committing])
+            await self._auto_commit(list(self._subscription.states))
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -187,6 +221,7 @@ class GroupConsumer:
         """Return the identity under which the partitions are owned. After a removal it stays, and fences commits."""
         if self.is_subscribed and self._settings.enable_auto_commit:
             raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
+        self._commits_in_transactions = True
         return GroupMetadata(self._settings.group_id, self._committer)
 
     # ---- the listener
@@ -234,11 +269,7 @@ class GroupConsumer:
 
     async def revoke(self, partitions: Sequence[TopicPartition]) -> None:
         """Auto-commit, notify the listener and stop reading these partitions."""
-        if self._settings.enable_auto_commit:
-            try:
-                await self.commit(self._positions(partitions))
-            except KafkaError as error:
-                self._warn_uncommitted(error)
+        await self._auto_commit(partitions)
         if partitions:
             await self._notify(self._listener.on_revoked, partitions)
         gone = set(partitions)
@@ -262,7 +293,7 @@ class GroupConsumer:
         self._kick()
 
     def start_at(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
-        """Seek to a committed offset, or apply `auto_offset_reset` if there is none."""
+        """Seek to a committed offset, or apply `auto_offset_reset` if there is none. "none" leaves no position."""
         self._committed.pop(state.partition, None)
         if committed is not None:
             self._committed[state.partition] = committed.offset
@@ -271,10 +302,6 @@ class GroupConsumer:
             state.seek(state.initial_offset)  # resolving "latest" again would skip the records read since
         elif (default := self._reset.timestamp_ms()) is not None:
             state.seek_to_time(default)
-        else:
-            raise OffsetOutOfRange(
-                f"group {self._settings.group_id} has no offset for {state.partition} and auto_offset_reset is none"
-            )
 
     # ---- offsets
 
@@ -284,6 +311,13 @@ class GroupConsumer:
         self._cluster.check_open()
         self._commits += 1
         await self._commit(wanted, self._owners(wanted))
+
+    async def _auto_commit(self, partitions: Sequence[TopicPartition]) -> None:
+        if self.auto_commits:
+            try:
+                await self.commit(self._positions(partitions))
+            except KafkaError as error:
+                self._warn_uncommitted(error)
 
     @property
     def _committer(self) -> MemberIdentity:
@@ -328,12 +362,13 @@ class GroupConsumer:
         return await fetch_committed(self._link, partitions or None)
 
     def _positions(self, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the positions that changed since the last commit."""
+        """Return the positions to commit. A member omits unchanged ones, since its offsets do not expire."""
+        known = self._committed if self.is_subscribed else {}
         states = [self._subscription.states[partition] for partition in partitions]
         return {
             state.partition: OffsetAndMetadata(state.position, state.position_epoch)
             for state in states
-            if state.has_position and self._committed.get(state.partition) != state.position
+            if state.has_position and known.get(state.partition) != state.position
         }
 
     def _set_commit_timer(self) -> None:
@@ -351,7 +386,7 @@ class GroupConsumer:
     def _commit_in_background(self) -> None:
         self._set_commit_timer()
         positions = self._positions(list(self._subscription.states))
-        if positions and (self._committing is None or self._committing.done()):
+        if positions and self.auto_commits and (self._committing is None or self._committing.done()):
             commit = self._commit_quietly(positions, self._owners(positions), self._commits)
             self._committing = asyncio.get_running_loop().create_task(commit)
 

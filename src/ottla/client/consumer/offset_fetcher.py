@@ -6,6 +6,7 @@ position means that the log was truncated: the consumer resumes at the divergent
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
@@ -29,6 +30,8 @@ from ottla.protocol.messages.offset_for_leader_epoch import (
     OffsetForLeaderPartition,
     OffsetForLeaderTopic,
 )
+
+_log = logging.getLogger(__name__)
 
 NO_RETRY: Final = 0.0
 """A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""
@@ -165,7 +168,13 @@ class OffsetFetcher:
             what = f"{state.partition}: the log of the new leader differs {known}, before position {state.position}"
             self._errors.fail(state, LogTruncated(what, end.end_offset))
         elif end.leader_epoch < 0:
-            state.seek_to_time(reset)
+            self._errors.reset(state, reset, f"the new leader's log differs before offset {state.position}")
         else:
+            _log.warning(
+                "%s: the new leader lacks offsets %d to %d, which were already read; continuing at the first of them",
+                state.partition,
+                end.end_offset,
+                state.position - 1,
+            )
             state.seek(end.end_offset, end.leader_epoch)
             state.leader_epoch = leader_epoch

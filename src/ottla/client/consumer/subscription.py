@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ottla.client.arguments import Partitions, flatten_partitions
 from ottla.client.errors import NotAssigned
 from ottla.lag import partition_lag
-from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, TopicPartition
+from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 
 
 class PartitionState:
@@ -38,10 +38,13 @@ class PartitionState:
         "reset_timestamp_ms",
         "retry_at",
         "seek_count",
+        "topic_id",
     )
 
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
+        self.topic_id: TopicId = ZERO_TOPIC_ID
+        """The topic that the position belongs to, once known. One that is recreated under its name has another id."""
         self.position = NO_OFFSET
         self.fetch_offset = NO_OFFSET
         self.reset_timestamp_ms: int | None = None
@@ -108,6 +111,13 @@ class PartitionState:
         if not self.has_position or self.high_watermark < 0:
             return None
         return partition_lag(self.position, self.log_start_offset, self.high_watermark)
+
+    @property
+    def stable_lag(self) -> int | None:
+        """Like `lag`, but up to the last stable offset if the broker reports one."""
+        if not self.has_position or self.last_stable_offset < 0:
+            return self.lag
+        return partition_lag(self.position, self.log_start_offset, self.last_stable_offset)
 
 
 class Subscription:

@@ -1,21 +1,25 @@
-"""The blocking consumer."""
+"""The blocking consumer. Most polls take a record from a `Loan` and do not involve the event loop."""
 
 from __future__ import annotations
 
 import inspect
+import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar
 
-from ottla.client.arguments import Topics, poll_timeout_ms
+from ottla.client.arguments import Topics, batch_limit, poll_timeout_ms
 from ottla.client.cluster import ClusterSettings
 from ottla.client.consumer import consumer as async_consumer
+from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.fetcher import FetchSettings
+from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized
-from ottla.client.deserializing import Deserializers, plain_deserializers
+from ottla.client.consumer.unfinished import has_thread_finished
+from ottla.client.deserializing import plain_deserializers
 from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.loop_thread import CallbackQueue, shared_loop
@@ -79,6 +83,10 @@ class Consumer(Client[async_consumer.Consumer]):
     ) -> None:
         self._loop = shared_loop()
         self._deserializers = plain_deserializers(key_deserializer, value_deserializer)
+        self._is_raw = key_deserializer is None and value_deserializer is None
+        self._loan = Loan()
+        self._reader_id: int | None = None
+        """The thread that polled last."""
         self._callbacks = CallbackQueue()
         self._poll_lock = threading.RLock()
         self._is_closing = False
@@ -100,8 +108,6 @@ class Consumer(Client[async_consumer.Consumer]):
         )
 
     start = blocking(async_consumer.Consumer.start)
-    assign = blocking(async_consumer.Consumer.assign)
-    assign_topics = blocking(async_consumer.Consumer.assign_topics)
     partitions_of = blocking(async_consumer.Consumer.partitions_of)
     commit = blocking(async_consumer.Consumer.commit)
     committed = blocking(async_consumer.Consumer.committed)
@@ -131,6 +137,15 @@ class Consumer(Client[async_consumer.Consumer]):
         """See `ottla.client.Consumer.paused`."""
         return self._on_loop(lambda: self._target.paused)
 
+    def assign(self, partitions: Iterable[TopicPartition]) -> None:
+        """Blocking form of `ottla.client.Consumer.assign`."""
+        wanted = list(partitions)
+        self._loop.run(self._give_up(sys.exception(), partial(self._target.assign, wanted), kept=wanted))
+
+    def assign_topics(self, *topics: Topics) -> None:
+        """Blocking form of `ottla.client.Consumer.assign_topics`."""
+        self.assign(self._loop.run(async_consumer.partitions_of_topics(self._target, topics)))
+
     def subscribe(self, *topics: Topics, pattern: str | None = None, listener: RebalanceListener | None = None) -> None:
         """Join the group. See `ottla.client.Consumer.subscribe`.
 
@@ -139,58 +154,104 @@ class Consumer(Client[async_consumer.Consumer]):
         """
         self._reject_listener()
         adapter = None if listener is None else _ListenerAdapter(listener, self._callbacks)
-        self._run_with_listener(self._target.subscribe(*topics, pattern=pattern, listener=adapter))
+        subscribe = partial(self._target.subscribe, *topics, pattern=pattern, listener=adapter)
+        self._run_with_listener(self._give_up(sys.exception(), subscribe))
 
     def unsubscribe(self) -> None:
         """Blocking form of `ottla.client.Consumer.unsubscribe`."""
         self._reject_listener()
-        self._run_with_listener(self._target.unsubscribe())
+        self._run_with_listener(self._give_up(sys.exception(), self._target.unsubscribe))
 
     @hot_path
-    def next_batch(self, timeout_ms: int | None = None) -> ConsumerBatch | None:
+    def next_batch(self, timeout_ms: int | None = None, *, max_records: int | None = None) -> ConsumerBatch | None:
         """Blocking form of `ottla.client.Consumer.next_batch`."""
-        return self._poll(self._target.next_batch, timeout_ms, lambda batch: batch)
+        return self._next_batch(batch_limit(max_records), timeout_ms, None)
+
+    def _next_batch(self, limit: int, timeout_ms: int | None, backlog: Backlog | None) -> ConsumerBatch | None:
+        poll = partial(async_consumer.next_batch_of, self._target, backlog, limit)
+        return self._poll(poll, timeout_ms, lambda batch: batch)
 
     @hot_path
     def next_record(self, timeout_ms: int | None = None, *, deserialize: bool = True) -> ConsumerRecord | None:
         """Blocking form of `ottla.client.Consumer.next_record`."""
-        poll = partial(self._target.next_record, deserialize=False)
-        if not conform("deserialize", deserialize, bool):
-            return self._poll(poll, timeout_ms, lambda record: record)
-        functions = self._deserializers or Deserializers(None, None)
+        if deserialize is not True:
+            deserialize = conform("deserialize", deserialize, bool)
+        if type(timeout_ms) is not int:
+            timeout_ms = poll_timeout_ms(timeout_ms)
+        return self._take_lent(deserialize=deserialize) or self._borrow(timeout_ms, None, deserialize=deserialize)
 
-        async def poll_prepared(timeout_ms: int | None) -> ConsumerRecord | None:
-            nonlocal functions
-            record, functions = await async_consumer.next_prepared(self._target, timeout_ms) or (None, functions)
+    def _take_lent(self, *, deserialize: bool) -> ConsumerRecord | None:
+        self._reader_id = threading.get_ident()
+        if self._is_raw:
+            return self._loan.take()
+        if not self._poll_lock.acquire(blocking=False):  # deserializers run one at a time, as a failure may rewind
+            return None
+        record = None
+        try:
+            record = self._loan.take()
+            return self._deserialized(record) if deserialize and record is not None else record
+        except BaseException as error:
+            self._on_loop(self._recover, error, record)
+            raise
+        finally:
+            self._poll_lock.release()
+
+    def _borrow(self, timeout_ms: int | None, backlog: Backlog | None, *, deserialize: bool) -> ConsumerRecord | None:
+        """Poll on the loop, which also renews the loan."""
+        loan = self._loan
+
+        async def poll(timeout_ms: int | None) -> ConsumerRecord | None:
+            nonlocal loan
+            borrowed = await async_consumer.borrow_records(self._target, backlog, timeout_ms, prepares=deserialize)
+            record, loan = borrowed or (None, loan)
             return record
 
-        return self._poll(
-            poll if self._deserializers else poll_prepared, timeout_ms, lambda record: deserialized(record, *functions)
-        )
+        def receive(record: ConsumerRecord) -> ConsumerRecord:
+            self._loan = loan
+            return self._deserialized(record) if deserialize else record
 
-    def batches(self) -> Iterator[ConsumerBatch]:
-        """Iterate over batches until the consumer is closed."""
-        return self._until_closed(self.next_batch)
+        return self._poll(poll, timeout_ms, receive)
+
+    def _deserialized(self, record: ConsumerRecord) -> ConsumerRecord:
+        return deserialized(record, *(self._deserializers or self._loan.deserializers[record.offset]))
+
+    def batches(self, *, max_records: int | None = None, until_end: bool = False) -> Iterator[ConsumerBatch]:
+        """Blocking form of `ottla.client.Consumer.batches`."""
+        return self._iterate(partial(self._next_batch, batch_limit(max_records), None), until_end=until_end)
+
+    def records(self, *, until_end: bool = False) -> Iterator[ConsumerRecord]:
+        """Blocking form of `ottla.client.Consumer.records`."""
+        return self._iterate(self._next_of, until_end=until_end)
 
     def __iter__(self) -> Iterator[ConsumerRecord]:
         """Iterate over records until the consumer is closed."""
-        return self._until_closed(self.next_record)
+        return self._iterate(self._next_of, until_end=False)
 
-    def _until_closed(self, poll: Callable[[], T | None]) -> Iterator[T]:
+    def _next_of(self, backlog: Backlog | None) -> ConsumerRecord | None:
+        return self._take_lent(deserialize=True) or self._borrow(None, backlog, deserialize=True)
+
+    def _iterate(self, poll: Callable[[Backlog | None], T | None], *, until_end: bool) -> Iterator[T]:
+        backlog = self._on_loop(async_consumer.open_backlog, self._target) if until_end else None
         try:
-            while (result := poll()) is not None:
+            while (result := poll(backlog)) is not None:
                 yield result
         except ClientClosed:
             if not self._is_closing:
                 raise
+        finally:
+            if backlog is not None and self._loop.is_alive:
+                self._on_loop(backlog.close)
 
     def call(self, work: Callable[[async_consumer.Consumer], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio consumer and return its result."""
         return self._loop.run(work(self._target), self._callbacks)
 
     def close(self) -> None:
-        """Close the consumer, also from another thread or a signal handler. See `ottla.client.Consumer.close`."""
-        self.__exit__(None, None, None)
+        """Close the consumer. See `ottla.client.Consumer.close`.
+
+        Another thread, a signal handler or an exit handler may call this, and leaves the last result uncommitted.
+        """
+        self.__exit__(None, sys.exception(), None)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
@@ -198,12 +259,27 @@ class Consumer(Client[async_consumer.Consumer]):
         if not self._loop.is_alive:
             return
         self._is_closing = True
-        closing = self._target.__aexit__(kind, error, traceback)
+        closing = self._give_up(error, self._target.close)
         if self._callbacks.is_in_callback:  # closing waits for the listener, so the listener's caller finishes it
             self._must_finish_close = True
             self._loop.submit(closing)
         else:
             self._loop.run(closing, self._callbacks)
+
+    def _give_up(
+        self,
+        error: BaseException | None,
+        call: Callable[[], Coroutine[Any, Any, None]],
+        kept: Collection[TopicPartition] = (),
+    ) -> Coroutine[Any, Any, None]:
+        """Prepare a call that auto-commits partitions. Only this thread knows whether its last result is processed."""
+        is_finished = error is None and has_thread_finished(self._reader_id or threading.get_ident())
+
+        async def run() -> None:
+            async_consumer.settle_last(self._target, is_finished=is_finished, kept=kept)
+            await call()
+
+        return run()
 
     def _poll(
         self,
@@ -229,17 +305,21 @@ class Consumer(Client[async_consumer.Consumer]):
         if not self._poll_lock.acquire(timeout=-1 if timeout_ms is None else timeout_ms / 1000):
             return None
         try:
+            self._reader_id = threading.get_ident()
             self._run_with_listener(take())
             return None if result is None else convert(result)
         except BaseException as error:
-            if hasattr(error, "consumer_record"):  # raised by a deserializer
-                self._on_loop(async_consumer.hold_position, self._target)
-            else:
-                is_abandoned = True
-                self._on_loop(lambda: self._rewind(result))
+            is_abandoned = True
+            self._on_loop(lambda error: self._recover(error, result), error)
             raise
         finally:
             self._poll_lock.release()
+
+    def _recover(self, error: BaseException, result: ConsumerRecord | ConsumerBatch | None) -> None:
+        if hasattr(error, "consumer_record"):  # raised by a deserializer
+            async_consumer.hold_position(self._target)
+        else:
+            self._rewind(result)
 
     def _rewind(self, result: ConsumerRecord | ConsumerBatch | None) -> None:
         with suppress(NotAssigned):

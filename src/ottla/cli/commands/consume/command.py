@@ -29,7 +29,7 @@ DEFAULT_POSITIONS: Final = {"start": "earliest", "end": "latest"}
         "ottla consume orders --from -10 --until end --keys",
         "ottla consume orders payments --from @-1h --until end --json",
         "ottla consume payments --decode --until end",
-        "ottla consume orders --group billing --count 10",
+        "ottla consume orders --group billing --until end",
         "ottla consume jobs --share-group workers",
         r"ottla consume orders --partition 0 --from 0 --until end --format '%t-%p %o %D %k: %s\n'",
     )
@@ -107,8 +107,9 @@ def consume(
 ) -> None:
     """Read records from TOPICs. Offsets are committed only with a group.
 
-    A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME). A new share
-    group begins at its share.auto.offset.reset setting, by default at the end.
+    A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME). With --until
+    it reads what is waiting, commits and stops. A new share group begins at its share.auto.offset.reset setting, by
+    default at the end.
 
     --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
 
@@ -144,9 +145,9 @@ def consume(
         fetch = replace(fetch, isolation_level=IsolationLevel.READ_COMMITTED)
     configured_reset = None if is_given("start") else properties.get("auto.offset.reset")
     wanted = _range(start if configured_reset is None else _start_of(configured_reset), until, count)
-    reset = configured_reset or _group_reset(start, wanted.start_ms)
+    reset = (configured_reset or DEFAULT_POSITIONS.get(start)) if wanted.start_ms is None else "by_duration:PT0S"
     if group_id := properties.get("group.id"):
-        if not partitions and until is None and reset is not None:
+        if not partitions and reset is not None and (until is None or group is not None):
             from ottla.cli.commands.consume.group import GroupReader
 
             member = properties.group_settings(
@@ -154,11 +155,10 @@ def consume(
             )
             assert member is not None
             fetch = replace(fetch, auto_offset_reset=reset)
-            run(GroupReader(bootstrap, fetch, member, write, count, is_quiet=quiet, decode=decoder).run(topics))
-        conflict = "cannot be used with --partition, --until or an offset in --from"
+            run(GroupReader(bootstrap, fetch, member, wanted, write, is_quiet=quiet, decode=decoder).run(topics))
         if group is not None:
-            raise click.UsageError(f"--group {conflict}")
-        warn(f"ignoring group.id, which {conflict}")
+            raise click.UsageError("--group cannot be used with --partition or an offset in --from")
+        warn("ignoring group.id, which does not apply with --partition, --until or an offset in --from")
     from ottla.cli.commands.consume.standalone import StandaloneReader
 
     run(StandaloneReader(bootstrap, fetch, wanted, write, is_quiet=quiet, decode=decoder).run(topics, partitions))
@@ -194,13 +194,6 @@ def _start_of(reset: str) -> str:
     if reset.startswith("by_duration"):
         return f"@{OffsetReset(reset, SystemClock().wall_ms).timestamp_ms()}"
     return "end" if reset == "latest" else "start"
-
-
-def _group_reset(start: str, start_ms: int | None) -> str | None:
-    """Return the `auto.offset.reset` value for --from, or None if there is no equivalent."""
-    if start_ms is None:
-        return DEFAULT_POSITIONS.get(start)
-    return f"by_duration:PT{max(0, SystemClock().wall_ms() - start_ms) / 1000:.3f}S"
 
 
 def _range(start: str, until: str | None, count: int | None) -> Range:

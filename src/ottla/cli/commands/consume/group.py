@@ -7,18 +7,19 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
-from ottla.cli.commands.consume.outages import Outages
+from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
+from ottla.cli.commands.consume.standalone import Range
 from ottla.cli.common.formats import Decoder, Writer
-from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
-from ottla.client.consumer.consumer import Consumer
+from ottla.client.consumer.consumer import Consumer, open_backlog
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
+from ottla.clock import real_monotonic
 from ottla.errors import (
     FencedMemberEpoch,
     IllegalGeneration,
@@ -43,6 +44,19 @@ _REBALANCE_ERRORS: Final = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class _StoppedClock:
+    """Makes the reset policy "by_duration:PT0S" mean a fixed time, however late a partition is assigned."""
+
+    at_ms: int
+
+    def wall_ms(self) -> int:
+        return self.at_ms
+
+    def monotonic(self) -> float:
+        return real_monotonic()
+
+
 class GroupReader(RebalanceListener):
     """One run of the command as a group member."""
 
@@ -51,24 +65,27 @@ class GroupReader(RebalanceListener):
         bootstrap: str,
         fetch: FetchSettings,
         group: GroupSettings,
+        wanted: Range,
         write: Writer,
-        count: int | None,
         *,
         is_quiet: bool,
         decode: Decoder | None = None,
     ) -> None:
-        self._outages = Outages()
+        self._outages = Outages(is_bounded=wanted.is_bounded)
+        clock = None if wanted.start_ms is None else _StoppedClock(wanted.start_ms)
         self._consumer = Consumer(
             bootstrap,
             settings=fetch,
             group=replace(group, enable_auto_commit=False),  # it would commit records that are not written yet
-            cluster=cluster_settings(),
+            cluster=following_settings(),
+            clock=clock,
             on_retry=self._outages.report,
         )
         self._group = group
         self._write = write
         self._decode = decode
-        self._limit = count
+        self._limit = wanted.count
+        self._backlog = open_backlog(self._consumer, wanted.until_ms) if wanted.is_bounded else None
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._received: deque[ConsumerBatch] = deque()
@@ -77,7 +94,7 @@ class GroupReader(RebalanceListener):
         self._uncommitted: dict[TopicPartition, int] = {}
 
     async def run(self, topics: Sequence[str]) -> int:
-        """Read until the count is reached or the task is cancelled, then commit and leave the group."""
+        """Read until the count or the end is reached, or the task is cancelled; then commit and leave the group."""
         async with self._consumer:
             for topic in topics:
                 await self._check_topic(topic)
@@ -104,6 +121,9 @@ class GroupReader(RebalanceListener):
     async def _read(self) -> None:
         committed_at = time.monotonic()
         while self._limit is None or self._printer.count < self._limit:
+            is_idle = self._pending is None and not self._received
+            if is_idle and self._backlog is not None and await self._backlog.is_finished():
+                return
             await self._poll()
             await self._print()
             if time.monotonic() - committed_at >= self._group.auto_commit_interval_ms / 1000:
@@ -134,12 +154,13 @@ class GroupReader(RebalanceListener):
             self._uncommitted[partition] = self._positions[partition] = position
 
     async def _poll(self) -> None:
+        source = self._backlog or self._consumer
         if self._pending is None and not self._received:
-            batch = await self._outages.next_batch(self._consumer, POLL_MS)
+            batch = await self._outages.next_batch(source, POLL_MS)
         else:
             # The reader is slow. Polling while paused lets rebalances proceed and satisfies max.poll.interval.ms.
             self._consumer.pause()
-            batch = await self._outages.next_batch(self._consumer, 0)
+            batch = await self._outages.next_batch(source, 0)
             self._consumer.resume()
         if batch is None:
             self._printer.check_reader()

@@ -1,24 +1,42 @@
-"""Keep a following consumer running through broker outages, and report them."""
+"""Keep a following consumer running through broker outages and topic changes, and report outages."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
+from dataclasses import replace
 from typing import Final
 
+from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import describe_error, say, warn
+from ottla.client.cluster import ClusterSettings
+from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.errors import CorruptMessage, KafkaError
 
 REPORT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.1
+BOUNDED_RETRY_SECONDS: Final = 30.0
+"""A read with --until outlasts a leader election, but fails on an error after this long without records."""
+METADATA_MAX_AGE_MS: Final = 5_000
+"""Someone who watches a topic should not wait five minutes for its added partitions."""
+
+
+def following_settings() -> ClusterSettings:
+    """Return the command's cluster settings, with a shorter default for `metadata.max.age.ms`."""
+    is_set = client_properties().get("metadata.max.age.ms") is not None
+    return cluster_settings() if is_set else replace(cluster_settings(), metadata_max_age_ms=METADATA_MAX_AGE_MS)
 
 
 class Outages:
     """Reports retriable errors, at most once every `REPORT_SECONDS`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_bounded: bool) -> None:
+        self._patience = BOUNDED_RETRY_SECONDS if is_bounded else math.inf
+        self._idle_since: float | None = None
         self._report_at = 0.0
         self._is_reported = False
 
@@ -29,17 +47,21 @@ class Outages:
             self._is_reported = True
             warn(f"{describe_error(error)}; retrying")
 
-    async def next_batch(self, consumer: Consumer, timeout_ms: int) -> ConsumerBatch | None:
+    async def next_batch(self, source: Consumer | Backlog, timeout_ms: int) -> ConsumerBatch | None:
         """Like `Consumer.next_batch`, but report a retriable error and return None."""
+        idle_since = self._idle_since = self._idle_since or time.monotonic()
+        may_retry = time.monotonic() - idle_since < self._patience
         try:
-            batch = await consumer.next_batch(timeout_ms)
+            batch = await source.next_batch(timeout_ms)
         except KafkaError as error:
-            if not error.retriable or isinstance(error, CorruptMessage):  # a corrupt batch stays corrupt
+            if not (may_retry and error.retriable) or isinstance(error, CorruptMessage):  # that stays corrupt
                 raise
             self.report(error)
             await asyncio.sleep(RETRY_SECONDS)
             return None
-        if batch is not None and self._is_reported:
-            self._is_reported = False
-            say("receiving records again")
+        if batch is not None:
+            self._idle_since = None
+            if self._is_reported:
+                self._is_reported = False
+                say("receiving records again")
         return batch

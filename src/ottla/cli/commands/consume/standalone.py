@@ -9,24 +9,23 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.cli.commands.consume.outages import Outages
+from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.common.formats import Decoder, Writer
-from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
-from ottla.client.consumer.consumer import Consumer
+from ottla.client.consumer.consumer import Consumer, partitions_of_topics
 from ottla.client.consumer.fetcher import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.errors import UnknownTopicOrPartition
+from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 
 POLL_MS: Final = 100
 """Poll timeout. The last offsets may be transaction markers, in which case no record arrives."""
 
-BOUNDED_RETRY_SECONDS: Final = 30.0
-"""A read with --until outlasts a leader election, but fails on an error after this long without records."""
+GROWTH_CHECK_SECONDS: Final = 0.5
+"""How often the cached metadata is checked for added partitions."""
 
 LONG_READ_RECORDS: Final = 100_000
 """Reads of at least this many records show a progress bar."""
@@ -60,8 +59,10 @@ class StandaloneReader:
         is_quiet: bool,
         decode: Decoder | None = None,
     ) -> None:
-        self._outages = Outages()
-        self._consumer = Consumer(bootstrap, settings=fetch, cluster=cluster_settings(), on_retry=self._outages.report)
+        self._outages = Outages(is_bounded=wanted.is_bounded)
+        self._consumer = Consumer(
+            bootstrap, settings=fetch, cluster=following_settings(), on_retry=self._outages.report
+        )
         self._range = wanted
         self._write = write
         self._decode = decode
@@ -80,7 +81,7 @@ class StandaloneReader:
             self._positions.update(starts)
             await self._find_stops(assigned, starts)
             if self._stops or not self._range.is_bounded:
-                await self._read()
+                await self._read(() if partitions or self._range.is_bounded else topics)
             if not self._is_quiet:
                 seconds = time.monotonic() - started
                 rate = self._printer.count / max(seconds, 1e-9)
@@ -141,13 +142,13 @@ class StandaloneReader:
         if total >= LONG_READ_RECORDS and not self._is_quiet and sys.stderr.isatty() and not sys.stdout.isatty():
             self._progress = progress_bar(total)
 
-    async def _read(self) -> None:
-        progress_at = time.monotonic()
+    async def _read(self, followed: Sequence[str]) -> None:
+        checked_at = time.monotonic()
         while not self._is_finished():
-            may_retry = not self._range.is_bounded or time.monotonic() - progress_at < BOUNDED_RETRY_SECONDS
-            batch = await (
-                self._outages.next_batch(self._consumer, POLL_MS) if may_retry else self._consumer.next_batch(POLL_MS)
-            )
+            if followed and time.monotonic() - checked_at >= GROWTH_CHECK_SECONDS:
+                await self._add_new_partitions(followed)
+                checked_at = time.monotonic()
+            batch = await self._outages.next_batch(self._consumer, POLL_MS)
             if batch is None:
                 self._printer.check_reader()
                 self._drop_reached_stops()
@@ -156,7 +157,20 @@ class StandaloneReader:
                     records = await self._decode(batch.partition, records)
                 await self._print(PendingBatch(batch.partition, records, records[-1].offset + 1, self._write))
                 self._progress.advance(len(records))
-                progress_at = time.monotonic()
+
+    async def _add_new_partitions(self, topics: Sequence[str]) -> None:
+        """Read added partitions from their beginning, since all their records are new."""
+        assigned = self._consumer.assignment
+        try:
+            added = sorted(set(await partitions_of_topics(self._consumer, topics)).difference(assigned))
+            if not added:
+                return
+            await self._consumer.assign([*assigned, *added])
+        except KafkaError:
+            return  # polls report an outage or a deleted topic
+        self._consumer.seek_to_beginning(added)
+        if not self._is_quiet:
+            say("also reading " + ", ".join(map(str, added)))
 
     async def _print(self, batch: PendingBatch) -> None:
         try:

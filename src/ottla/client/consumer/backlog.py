@@ -1,0 +1,109 @@
+"""Reads the records that are waiting, and tells when there are no more.
+
+A partition's end is looked up once, when it is first found assigned. The partition is paused when its next record is
+past that end, so no later record is returned or committed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from ottla.client.consumer.fetch_collector import FetchCollector
+from ottla.client.consumer.records import ConsumerBatch
+from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.model import TopicPartition
+
+if TYPE_CHECKING:
+    from ottla.client.consumer.consumer import Consumer
+
+T = TypeVar("T")
+
+CHECK_MS: Final = 100
+"""How often the end is checked while no record arrives. The last offsets may be transaction markers."""
+
+
+class Poll(Protocol):
+    """Waits until `take` has a result."""
+
+    async def __call__(self, take: Callable[[], T | None], timeout_ms: int | None) -> T | None: ...
+
+
+class Backlog:
+    """One read of a consumer's partitions up to their current ends, or up to the time `until_ms`."""
+
+    def __init__(
+        self,
+        consumer: Consumer,
+        subscription: Subscription,
+        collector: FetchCollector,
+        *,
+        poll: Poll,
+        is_settled: Callable[[Sequence[TopicPartition]], Awaitable[bool]],
+        until_ms: int | None,
+    ) -> None:
+        """`is_settled` tells whether the assignment is final and each of some partitions has an owner."""
+        self._consumer = consumer
+        self._subscription = subscription
+        self._collector = collector
+        self._poll = poll
+        self._is_settled = is_settled
+        self._until_ms = until_ms
+        self._ends: dict[TopicPartition, int] = {}
+        self._held: set[PartitionState] = set()
+
+    async def next(self, take: Callable[[int], T | None]) -> T | None:
+        """Wait for a result of `take`, which gets the most records it may take. Return None at the end."""
+        take_waiting = partial(self._take, take)
+        result = await self._poll(take_waiting, 0)
+        while result is None and not await self.is_finished():
+            result = await self._poll(take_waiting, CHECK_MS)
+        return result
+
+    async def next_batch(self, timeout_ms: int) -> ConsumerBatch | None:
+        """Poll once, for callers that check `is_finished` between polls."""
+        return await self._poll(partial(self._take, self._collector.take_batch), min(timeout_ms, CHECK_MS))
+
+    async def is_finished(self) -> bool:
+        """Return whether every partition is at its end or paused by the application, and no other will be assigned."""
+        if new := [partition for partition in self._subscription.states if partition not in self._ends]:
+            self._ends |= await self._find_ends(new)
+        self._release([state for state in self._held if not self._is_at_end(state)])  # moved by a seek
+        return self._is_read() and await self._is_settled(list(self._ends)) and self._is_read()
+
+    def close(self) -> None:
+        """Resume the partitions that were paused at their ends."""
+        self._release(list(self._held))
+
+    async def _find_ends(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
+        ends = dict(await self._consumer.end_offsets(partitions))
+        if self._until_ms is not None:
+            found = await self._consumer.offsets_for_times(dict.fromkeys(partitions, self._until_ms))
+            ends |= {partition: result.offset for partition, result in found.items() if result is not None}
+        return ends
+
+    def _take(self, take: Callable[[int], T | None]) -> T | None:
+        while (state := self._collector.peek_partition()) is not None:
+            if (end := self._ends.get(state.partition)) is None:
+                return None
+            if count := self._collector.count_before(end):
+                return take(count)
+            state.position = max(state.position, end)  # only markers and aborted records lie between
+            self._held.add(state)
+            self._consumer.pause(state.partition)
+        return None
+
+    def _is_read(self) -> bool:
+        return all(state.is_paused or self._is_at_end(state) for state in self._subscription.states.values())
+
+    def _is_at_end(self, state: PartitionState) -> bool:
+        """A position past the end counts once a fetch has shown that it is not out of range."""
+        end = self._ends.get(state.partition)
+        return end is not None and (state.position == end or end < state.position <= state.high_watermark)
+
+    def _release(self, states: Sequence[PartitionState]) -> None:
+        self._held.difference_update(states)
+        assigned = self._subscription.states
+        if partitions := [state.partition for state in states if assigned.get(state.partition) is state]:
+            self._consumer.resume(partitions)
