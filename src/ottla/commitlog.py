@@ -343,8 +343,13 @@ class CommitLog:
             try:
                 self._index_file.append(entries)
             except OSError:  # rebuilt when the log is next opened
-                self._index_file.close()
-                self._index_file = None
+                self._close_index()
+
+    def _close_index(self) -> None:
+        file, self._index_file = self._index_file, None
+        if file is not None:
+            with suppress(OSError):  # it can be rebuilt
+                file.close()
 
     def read(self, start_offset: int = 0, *, max_count: int | None = None) -> Iterator[LogRecord]:
         """Iterate over the records that are durable now, without blocking appends.
@@ -379,11 +384,11 @@ class CommitLog:
                 return
             self._is_closed = True
             self._append_error = KafkaStorageError(f"{self._path} is closed")
-            if self._index_file is not None:
-                self._index_file.close()
-                self._index_file = None
-            self._file.close()
-            self._file_lock.release()
+            self._close_index()
+            try:
+                self._file.close()
+            finally:
+                self._file_lock.release()
 
     def __enter__(self) -> Self:
         return self

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.support.power_cut import SEGMENT, cut_power, read_values
+from tests.support.power_cut import JOURNALED, SEGMENT, cut_power, read_values
 from tests.support.process import OTTLA, serving, started
 
 
@@ -54,3 +54,16 @@ def test_repair_writes_them_to_the_segment(crashed, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "copy")
     assert "; 0 bytes were removed" in storage("repair", copy).stdout
     assert values[-1] in (copy / SEGMENT).read_bytes() and not (copy / "ottla-journal").exists()
+
+
+def test_repair_applies_a_journal_that_startup_has_set_aside(crashed, tmp_path):
+    directory, values = crashed
+    copy = shutil.copytree(directory, tmp_path / "copy")
+    (copy / "ottla-journal").rename(copy / "ottla-journal.0.unapplied")
+    with started(copy) as broker:
+        assert read_values(broker.address) == values[:-JOURNALED]
+    result = storage("verify", copy)
+    assert result.returncode == 1 and "a repair restores them" in result.stdout
+    assert storage("repair", copy).returncode == 0 and not list(copy.glob("ottla-journal*"))
+    with started(copy) as broker:
+        assert read_values(broker.address) == values

@@ -89,5 +89,12 @@ def test_without_a_volume_sync_every_log_is_recovered_and_synced_at_startup():
     assert broker.synced == {str(partition) for partition in PARTITIONS}
 
 
+def test_a_log_on_another_volume_is_synced_separately(monkeypatch):
+    monkeypatch.setattr("ottla.storage.loader.MANY_LOGS", 1)
+    monkeypatch.setattr(Restarted, "volume_id", lambda _, path: int(path.endswith(f"/{INTACT}")))
+
+    assert Restarted().synced == {str(INTACT)}
+
+
 def test_a_missing_volume_is_not_reported_as_synced(tmp_path):
     assert not system.sync_volume(str(tmp_path / "missing"))

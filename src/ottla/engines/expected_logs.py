@@ -38,6 +38,7 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
             topic.name for topic in state.topics() if "compact" in topic.configs.get("cleanup.policy", "")
         },
         is_only_directory=list(registration.log_dirs) == [meta.directory_id],
+        topic_ids={topic.topic_id for topic in state.topics()},
     )
 
 

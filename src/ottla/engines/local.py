@@ -78,7 +78,8 @@ class LocalEngine:
         if is_read_only:
             filesystem = _overlay(clock)
         self._filesystem: FileSystem = filesystem if filesystem is not None else LocalFileSystem()
-        self._log = LogManager(config, clock, offload, self._filesystem)
+        syncs_metadata = not self._filesystem.is_temporary()
+        self._log = LogManager(config, clock, offload, self._filesystem, syncs_metadata=syncs_metadata)
         self._membership = LocalMembership(config.node_id, config.rack)
         self._durable_progress: MetadataProgress | None = None
         self._is_recovered = False
@@ -115,7 +116,7 @@ class LocalEngine:
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         with _as_start_error():
             release_reserve(self._filesystem, self._metadata_log.directory.path)
-            self._log.begin()
+            self._log.begin(self._has_topic)
             paths = [directory.path for directory in self._log.all_directories]
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
@@ -324,6 +325,9 @@ class LocalEngine:
             take_over(self._metadata, logs)
         except KafkaError as error:
             raise StartError(str(error)) from error
+
+    def _has_topic(self, topic_id: TopicId) -> bool:
+        return self._metadata.view.topic_by_id(topic_id) is not None
 
     def _topic_of(self, topic_id: TopicId, partition: int) -> str | None:
         """Return the name of the topic with this id, if it has the partition."""

@@ -24,6 +24,7 @@ from ottla.model import (
 )
 from ottla.storage.flush.flusher import Flushable, Flusher
 from ottla.storage.fs.file_cache import OpenFiles
+from ottla.storage.fs.volumes import sync_crowded_volumes
 from ottla.storage.journal.journals import Journals
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
@@ -44,7 +45,7 @@ _log = logging.getLogger(__name__)
 RECOVERY_OPEN_FILES: Final = 16
 """The limit on open segment files of one log during recovery."""
 MANY_LOGS = 256  # not `Final`, which compilation would inline: the simulation lowers it
-"""Up to this many logs per directory are synced individually: syncing the volume also waits for other programs."""
+"""Up to this many logs per volume are synced individually: syncing the volume also waits for other programs."""
 DEFERRED_BYTES: Final = 256 * 1024
 """The most data that a deferred recovery validates, since it runs on the event loop."""
 
@@ -79,7 +80,8 @@ class LogLoader:
         self._flusher = flusher
         self._expiration_ms = config.integer("producer.id.expiration.ms")
         self._recovery_threads = config.integer("num.recovery.threads.per.data.dir")
-        self._synced: set[LogDirectory] = set()
+        self._synced: set[str] = set()
+        """The directories of the logs whose volume was synced after the crash."""
         self._deferred: list[TopicPartition] = []
 
     def recover(self) -> None:
@@ -90,8 +92,9 @@ class LogLoader:
                 for partition, location in self.registry.by_partition.items()
                 if location.directory is directory and not location.is_clean and location.has_kafka_format
             ]
-            if len(unclean) > MANY_LOGS and self._context.filesystem.sync_volume(directory.path):
-                self._synced.add(directory)
+            if len(unclean) > MANY_LOGS:
+                paths = [directory.partition_path(partition) for partition in unclean]
+                self._synced |= sync_crowded_volumes(self._context.filesystem, paths, MANY_LOGS)
                 unclean = self._defer_small_logs(directory, unclean)
             if unclean:
                 self._recover_directory(directory, unclean)
@@ -102,7 +105,10 @@ class LogLoader:
         for partition in unclean:
             path, recovery_point = directory.partition_path(partition), self.registry.location(partition).recovery_point
             try:
-                is_small = bytes_to_validate(self._context.filesystem, path, recovery_point) <= DEFERRED_BYTES
+                is_small = (
+                    path in self._synced
+                    and bytes_to_validate(self._context.filesystem, path, recovery_point) <= DEFERRED_BYTES
+                )
             except OSError:  # recovery reports the error
                 is_small = False
             (self._deferred if is_small else large).append(partition)
@@ -208,7 +214,7 @@ class LogLoader:
             location.is_clean,
             location.recovery_point,
             location.log_start_offset,
-            location.directory in self._synced,
+            directory in self._synced,
             location.acknowledged_offset,
             _possible_damage(location.directory),
             uses_resume_points=True,

@@ -100,7 +100,16 @@ class LogManager:
         "metadata_progress",
     )
 
-    def __init__(self, config: BrokerConfig, clock: Clock, offload: Offload, filesystem: FileSystem) -> None:
+    def __init__(
+        self,
+        config: BrokerConfig,
+        clock: Clock,
+        offload: Offload,
+        filesystem: FileSystem,
+        *,
+        syncs_metadata: bool = False,
+    ) -> None:
+        """With `syncs_metadata`, appends to the metadata log wait for the disk under any flush policy."""
         self._registry = PartitionRegistry(config, filesystem)
         health = Health()
         self._flusher = Flusher(
@@ -115,7 +124,9 @@ class LogManager:
             offload=offload,
             open_files=OpenFiles(filesystem),
             schedule_flush=self._flusher.schedule,
+            defer_flush=self._flusher.defer,
             syncs_appends=config.flushes_before_ack,
+            syncs_metadata=syncs_metadata,
             health=health,
         )
         self._background = BackgroundTasks(offload)
@@ -174,10 +185,11 @@ class LogManager:
         """Scan the directories without opening or changing a log. Raises `DirectoryError`, `CorruptCheckpoint`."""
         self._registry.find()
 
-    def begin(self) -> None:
-        """Start modifying the directories; see `PartitionRegistry.begin`."""
-        self.loader.journals.replay()
+    def begin(self, has_topic: Callable[[TopicId], bool] | None = None) -> None:
+        """Start modifying the directories; see `replay_journal` and `PartitionRegistry.begin`."""
+        self.loader.journals.replay(has_topic)
         self._futures = self._registry.begin()
+        self.loader.journals.note_replayed()
 
     def resolve_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> None:
         """Schedule the `-delete` directories for removal, or restore them; see `PartitionRegistry.resolve_deleted`."""

@@ -10,6 +10,7 @@ from ottla.broker.broker import Broker
 from ottla.client.validation import conform
 from ottla.clock import Clock
 from ottla.server import Server
+from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.arguments import to_properties, to_settings
 from ottla.testing.clock import ManualClock
 from ottla.testing.config import parse_config
@@ -59,6 +60,13 @@ class RunningBroker:
         self.server.timers.run_due(self._clock.monotonic())
 
 
+class _TemporaryFiles(LocalFileSystem):
+    __slots__ = ()
+
+    def is_temporary(self) -> bool:
+        return True
+
+
 @asynccontextmanager
 async def running_broker(
     settings: Mapping[str, object] | None = None, *, clock: Clock | None = None
@@ -78,7 +86,7 @@ async def running_broker(
     """
     conform("clock", clock, Clock | None)
     with _properties(to_settings("settings", settings)) as properties:
-        server = Server(parse_config(properties, allows_foreign=True), clock=clock)
+        server = Server(parse_config(properties, allows_foreign=True), clock=clock, filesystem=_TemporaryFiles())
         await server.start()
         try:
             yield RunningBroker(server, server.config.log_dirs[0], clock)

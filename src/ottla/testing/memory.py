@@ -361,6 +361,12 @@ class MemoryFileSystem:
     def sync_volume(self, path: str) -> bool:
         return False
 
+    def volume_id(self, path: str) -> int:
+        return 0
+
+    def is_temporary(self) -> bool:
+        return False
+
     def make_read_only(self, path: str) -> None:
         self._inode(path)
 

@@ -8,6 +8,7 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
+from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
 from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem
@@ -29,7 +30,7 @@ def segment(partition, base_offset=0):
 class Storage:
     """One run of a manager. `calls` lists its file operations, and those in `failing` raise `faults.error`."""
 
-    def __init__(self, disk=None, *, cut_at=None, failing=(), error=errno.EIO, settings=()):
+    def __init__(self, disk=None, *, cut_at=None, failing=(), error=errno.EIO, settings=(), has_topic=None):
         self.clock, self.timers, self.offload = ManualClock(START_WALL_MS), Timers(), ManualOffload()
         self.disk = disk or MemoryFileSystem(self.clock)
         self.calls, self.failing = [], set(failing)
@@ -41,7 +42,7 @@ class Storage:
         self.manager = LogManager(config, self.clock, self.offload, files)
         self.manager.open()
         self.manager.find_logs()
-        self.manager.begin()
+        self.manager.begin(has_topic)
         self.manager.resolve_deleted(lambda topic_id, _: "t" if topic_id == TOPIC_ID else None)
         self.manager.recover()
         self.manager.start_maintenance(self.timers, config)
@@ -109,6 +110,25 @@ def journaling(disk=None, failing=(), settings=(), **config):
 
 def set_aside(disk):
     return [name for name in disk.list("/data") if name.endswith(".unapplied")]
+
+
+def elect(disk, epoch):
+    disk.make_directory("/data/__cluster_metadata-0")
+    write_quorum_state(disk, "/data/__cluster_metadata-0/quorum-state", QuorumState(1, epoch))
+
+
+def lose_last_records():
+    """Return a disk on which only the journal has the last record of A and then of B, and the acknowledged contents."""
+    disk = Storage().killed()
+    elect(disk, 1)
+    storage = journaling(disk)
+    synced = {partition: disk.read(segment(partition)) for partition in (A, B)}
+    storage.append(A)
+    storage.append(B)
+    disk = storage.disk.cut_power(Random(0))
+    for partition, data in synced.items():
+        disk.replace(segment(partition), data)
+    return disk, storage.contents()
 
 
 def flip(disk, path, position):

@@ -7,31 +7,27 @@ from random import Random
 
 import pytest
 
+from ottla.storage.journal.replay import replay_journal
 from ottla.storage.log.corruption import CorruptLog
-from ottla.storage.logdir.directory import DirectoryError
-from ottla.storage.logdir.quorum_state import QuorumState, write_quorum_state
+from ottla.storage.logdir.directory import DirectoryError, LogDirectory
 from ottla.testing.faults import PowerCut
-from tests.storage.journal.harness import JOURNAL, A, B, Storage, flip, journaling, segment, set_aside
-
-
-def elect(disk, epoch):
-    disk.make_directory("/data/__cluster_metadata-0")
-    write_quorum_state(disk, "/data/__cluster_metadata-0/quorum-state", QuorumState(1, epoch))
+from tests.storage.journal.harness import (
+    JOURNAL,
+    A,
+    B,
+    Storage,
+    elect,
+    flip,
+    journaling,
+    lose_last_records,
+    segment,
+    set_aside,
+)
 
 
 @pytest.fixture
 def crashed():
-    """A disk on which only the journal has the last record of A and then of B, and the acknowledged contents."""
-    disk = Storage().killed()
-    elect(disk, 1)
-    storage = journaling(disk)
-    synced = {partition: disk.read(segment(partition)) for partition in (A, B)}
-    storage.append(A)
-    storage.append(B)
-    disk = storage.disk.cut_power(Random(0))
-    for partition, data in synced.items():
-        disk.replace(segment(partition), data)
-    return disk, storage.contents()
+    return lose_last_records()
 
 
 def test_a_power_cut_at_any_step_of_the_replay_loses_nothing(crashed):
@@ -130,3 +126,34 @@ def test_corruption_before_a_journaled_record_is_not_taken_for_a_torn_tail(crash
     flip(disk, segment(A), -3)
     with pytest.raises(CorruptLog):
         Storage(disk).manager.log(A)
+
+
+def test_the_epoch_of_a_restored_metadata_log_does_not_make_the_journal_stale(crashed):
+    disk, expected = crashed
+    elect(disk, 0)
+    assert Storage(disk).contents() == expected
+    assert not set_aside(disk)
+
+
+def test_entries_follow_a_partition_that_an_operator_has_moved(crashed):
+    disk, expected = crashed
+    disk.rename(f"/data/{A}", f"/more/{A}")
+    assert Storage(disk).contents() == expected
+
+
+def test_a_volume_sync_does_not_count_for_a_linked_partition(crashed, monkeypatch):
+    disk, expected = crashed
+
+    def sync_volume(_, path):
+        for partition in (A, B):
+            if disk.volume_id(segment(partition)) == disk.volume_id(path):
+                disk.sync_file(segment(partition))
+        return True
+
+    monkeypatch.setattr("ottla.storage.journal.replay._MANY_SEGMENTS", 1)
+    monkeypatch.setattr(type(disk), "volume_id", lambda _, path: int(f"/{A}" in path))
+    monkeypatch.setattr(type(disk), "sync_volume", sync_volume)
+    directory = LogDirectory(disk, "/data")
+    replay_journal(disk, directory, [directory])
+    for seed in range(6):
+        assert Storage(disk.cut_power(Random(seed))).contents() == expected

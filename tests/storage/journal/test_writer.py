@@ -3,6 +3,7 @@
 import pytest
 
 from ottla.model import TopicId, TopicPartition
+from ottla.storage.flush.flusher import MAX_CONCURRENT_FLUSHES
 from ottla.storage.journal.writer import LONE_COMMITS, MAX_ENTRY_BYTES
 from ottla.testing.clock import ManualClock
 from ottla.testing.memory import MemoryFileSystem
@@ -75,6 +76,38 @@ def test_commits_do_not_wait_for_a_checkpoint_and_never_overwrite_its_half():
     assert storage.append(A) == [JOURNAL]
     assert [storage.append(B) for _ in range(20)] == [[JOURNAL]] * 7 + [[segment(B)]] * 13
     storage.check_durable()
+
+
+def test_a_flush_that_began_before_an_entry_does_not_release_it():
+    storage = journaling()
+    storage.append(A)
+    log = storage.manager.log(A)
+    earlier = log.begin_flush()
+    earlier.run()
+    assert storage.append(A) == [JOURNAL]
+    storage.manager.loader.journals.maintain()
+    storage.offload.run_loop()
+    storage.offload.work.clear()  # the checkpoint's own flush never ends
+    log.end_flush(earlier, None)
+    storage.offload.run_all()
+    storage.check_durable()
+
+
+def test_a_large_append_does_not_queue_behind_a_checkpoint():
+    storage = journaling()
+    others = [TopicPartition("many", number) for number in range(2 * MAX_CONCURRENT_FLUSHES)]
+    for partition in others:
+        storage.create(partition)
+    storage.append(*others)
+    assert storage.append(*others) == [JOURNAL]
+    storage.manager.loader.journals.maintain()
+    storage.offload.run_loop()
+    checkpoint = list(storage.offload.work)
+    storage.offload.work.clear()  # its flushes are slow
+    assert storage.append(others[-1], value=bytes(MAX_ENTRY_BYTES)) == [segment(others[-1])]
+    storage.offload.work.extend(checkpoint)
+    storage.offload.run_all()
+    assert all(storage.manager.log(partition).first_journaled_offset is None for partition in others)
 
 
 def test_the_first_append_to_a_new_segment_waits_for_the_roll_to_be_durable():

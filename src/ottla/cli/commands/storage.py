@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -16,6 +17,7 @@ from ottla.errors import KafkaStorageError
 from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.journal.file import unapplied_names
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.storage.journal.replay import replay_journal
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LogDirectory
@@ -78,9 +80,10 @@ def verify(directory: Path, as_json: bool) -> None:
     paths = _partitions(directory)
     filesystem = read_only_filesystem()
     with _locked(filesystem, directory):
-        findings, _ = _replay_journal(filesystem, directory)
+        journals = _replay_journals(filesystem, directory)
+        findings = journals.applied + journals.remaining
         for path in paths:
-            findings += verify_partition(filesystem, path, was_running=_was_running(directory))
+            findings += verify_partition(filesystem, path, was_running=_was_running(filesystem, directory))
         findings += _find_missing(filesystem, directory)
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
@@ -102,13 +105,17 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     Lists the lost offsets, and saves the removed bytes in *.removed files beside the segments. A transaction that may
     have lost its marker is aborted. Intact partitions are not modified. The metadata log is the only record of the
     topics, so it is truncated only with --cut-metadata; otherwise the command exits 1.
+
+    The records in ottla-journal.*.unapplied files are restored first, where they continue their segments.
     """
     filesystem: FileSystem = read_only_filesystem() if dry_run else LocalFileSystem()
     paths = _partitions(directory)
     with keeping_owner([] if dry_run else [str(directory), *paths]), _locked(filesystem, directory):
-        findings, journaled_offsets = _replay_journal(filesystem, directory)
+        journals = _replay_journals(filesystem, directory)
+        findings = journals.applied + journals.remaining
         missing = _find_missing(filesystem, directory)
         errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
+        errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
         log_directory = LogDirectory(filesystem, str(directory))
         was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
         for path in paths:
@@ -117,13 +124,13 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
                 lost_topics = []
                 if partition.topic == METADATA_TOPIC:
                     lost_topics = _check_metadata(filesystem, directory, path, may_cut=cut_metadata)
-                durable_offset = max(durable_offsets.get(partition, 0), journaled_offsets.get(partition, 0))
+                durable_offset = max(durable_offsets.get(partition, 0), journals.end_offsets.get(partition, 0))
                 findings += repair_partition(
                     filesystem,
                     path,
                     durable_offset,
                     was_clean=was_clean,
-                    was_running=_was_running(directory),
+                    was_running=_was_running(filesystem, directory),
                     is_dry_run=dry_run,
                     cuts_metadata=cut_metadata,
                 )
@@ -139,19 +146,47 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     sys.exit(1 if errors else 0)
 
 
-def _was_running(directory: Path) -> bool:
-    return (directory / META_PROPERTIES).exists() and not (directory / CLEAN_SHUTDOWN).exists()
+def _was_running(filesystem: FileSystem, directory: Path) -> bool:
+    exists = filesystem.exists
+    return exists(str(directory / META_PROPERTIES)) and not exists(str(directory / CLEAN_SHUTDOWN))
 
 
-def _replay_journal(filesystem: FileSystem, directory: Path) -> tuple[list[Finding], dict[TopicPartition, int]]:
-    """Return the journal's problems, and the end offsets that it shows to be durable."""
-    log_directory = LogDirectory(filesystem, str(directory))
+class _Journals(NamedTuple):
+    applied: list[Finding]
+    """The `.unapplied` files from which records were restored."""
+    remaining: list[Finding]
+    end_offsets: dict[TopicPartition, int]
+    """The offsets that the journals show to be durable."""
+
+
+def _replay_journals(filesystem: FileSystem, directory: Path) -> _Journals:
+    """Replay the journal and then the `.unapplied` files, among which it is now if it was stale."""
+    from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
+
+    log_directory, found = LogDirectory(filesystem, str(directory)), _Journals([], [], {})
+    if not filesystem.exists(str(directory / JOURNAL)) and not unapplied_names(filesystem, str(directory)):
+        return found
+    expected = read_expected_logs(filesystem, str(directory))
+    has_topic = None if expected is None else expected.topic_ids.__contains__
     try:
-        replayed = replay_journal(filesystem, log_directory, [log_directory])
+        found.end_offsets.update(replay_journal(filesystem, log_directory, [log_directory], has_topic).end_offsets)
     except DirectoryError as error:
         raise click.ClickException(str(error)) from None
-    findings = [] if replayed.problem is None else [Finding(str(directory / JOURNAL), replayed.problem)]
-    return findings, replayed.end_offsets
+    for name in unapplied_names(filesystem, str(directory)):
+        path = str(directory / name)
+        try:
+            replayed = replay_journal(filesystem, log_directory, [log_directory], has_topic, name)
+        except DirectoryError as error:
+            found.remaining.append(Finding(path, str(error).removeprefix(f"{path} ")))
+            continue
+        for partition, end_offset in replayed.end_offsets.items():
+            found.end_offsets[partition] = max(end_offset, found.end_offsets.get(partition, 0))
+        if replayed.restored_bytes:
+            problem = f"has {replayed.restored_bytes} bytes of records that the segments lack; a repair restores them"
+            found.applied.append(Finding(path, problem))
+        if replayed.problem is not None:
+            found.remaining.append(Finding(path, replayed.problem))
+    return found
 
 
 def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_cut: bool) -> list[Finding]:

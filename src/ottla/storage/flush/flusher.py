@@ -1,7 +1,8 @@
 """Group commit: schedules fsyncs, at most one per log at a time.
 
 A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
-logs are submitted together. Appends that arrive while it runs share the next one.
+logs are submitted together. Appends that arrive while it runs share the next one. Deferred flushes, for which no
+request waits, have a queue of their own and take at most half of the slots, so neither kind holds up the other.
 
 Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
 open a file is retried after a pause. A failed sync is passed to the log.
@@ -11,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -20,7 +21,7 @@ from typing import Final, Protocol
 from ottla.engine import Offload, Sync
 from ottla.errors import KafkaError
 from ottla.health import Health, Problem
-from ottla.model import TopicPartition
+from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
 from ottla.storage.fs.rename_lock import RenameLock
@@ -37,6 +38,7 @@ IDLE: Final = 0
 SCHEDULED: Final = 1
 RUNNING: Final = 2
 RUNNING_AND_REQUESTED: Final = 3
+DEFERRED: Final = 4
 
 
 class FlushWork:
@@ -85,7 +87,10 @@ class FlushWork:
     def only_file(self) -> File | None:
         """The file to sync if that is the only work, otherwise None."""
         has_more = self.uses_paths or self._side_files or self._replacements or self._last is not None
-        return None if has_more or len(self._files) != 1 else self._files[0][1]
+        if has_more or len(self._files) != 1:
+            return None
+        segment_file, file = self._files[0]
+        return file if segment_file.close_error is None else None
 
     @property
     def uses_paths(self) -> bool:
@@ -125,8 +130,8 @@ class FlushWork:
                 if is_out_of_descriptors(error):
                     raise
                 self.lacks_replacement = True
-        for _, file in self._files:
-            file.sync()
+        for segment_file, file in self._files:
+            segment_file.sync(file)
         for path in self._new_files + self._side_files:
             with suppress(FileNotFoundError):  # such as an index that retention has deleted
                 self._filesystem.sync_file(path)
@@ -188,6 +193,8 @@ class Flusher:
         "_begun",
         "_blocked",
         "_callbacks",
+        "_deferred",
+        "_deferred_begun",
         "_health",
         "_is_awaited",
         "_is_beginning",
@@ -221,6 +228,8 @@ class Flusher:
         self._pause = pause
         self._begun = 0
         self._queue: deque[Flushable] = deque()
+        self._deferred: OrderedDict[Flushable, None] = OrderedDict()
+        self._deferred_begun: set[Flushable] = set()
         self._is_beginning = False
         """True while `_begin_queued` is scheduled."""
         self._waiting: list[Callable[[], None]] = []
@@ -244,6 +253,19 @@ class Flusher:
             self.running += 1
             self._enqueue(log)
         elif state == RUNNING:
+            log.flush_state = RUNNING_AND_REQUESTED
+        elif state == DEFERRED:
+            del self._deferred[log]
+            self._enqueue(log)
+
+    def defer(self, log: Flushable) -> None:
+        """Like `schedule`, for a flush that no request waits for."""
+        if log.flush_state == IDLE:
+            self.running += 1
+            log.flush_state = DEFERRED
+            self._deferred[log] = None
+            self._begin_soon()
+        elif log.flush_state == RUNNING:
             log.flush_state = RUNNING_AND_REQUESTED
 
     def after_flush(self, log: Flushable, callback: Callable[[], None]) -> None:
@@ -282,12 +304,21 @@ class Flusher:
         """Start queued flushes, up to the concurrency limit."""
         self._is_beginning = False
         syncs: list[Sync] = []
-        while self._queue and self._begun < self._max_concurrent:
-            log = self._queue.popleft()
+        while self._begun < self._max_concurrent:
+            is_deferred = bool(self._deferred) and 2 * len(self._deferred_begun) < self._max_concurrent
+            if is_deferred:
+                log = self._deferred.popitem(last=False)[0]
+                log.flush_state = SCHEDULED
+            elif self._queue:
+                log = self._queue.popleft()
+            else:
+                break
             work = self._begin(log)
             if work is None:
                 continue
             self._begun += 1
+            if is_deferred:
+                self._deferred_begun.add(log)
             file = work.only_file
             if file is None:
                 self._run(log, work)
@@ -342,6 +373,7 @@ class Flusher:
             return
         self._unblock(log)
         self._begun -= 1
+        self._deferred_begun.discard(log)
         if self.observer is not None and work.started_at:
             self.observer(time.perf_counter() - work.started_at)
         try:
@@ -353,7 +385,7 @@ class Flusher:
                 self._enqueue(log)
             else:
                 self._set_idle(log)
-                if self._queue:
+                if self._queue or self._deferred:
                     self._begin_soon()
 
     def _run_again(self, log: Flushable, work: FlushWork, error: BaseException | None) -> None:
@@ -366,7 +398,8 @@ class Flusher:
         message = f"flushes wait for a file that cannot be opened: {error}"
         if is_out_of_descriptors(error):
             message = f"flushes wait for file descriptors; raise the limit of open files: {error}"
-        self._health.report(Problem("flush", log.partition, f"{log.partition}: {message}", self._is_awaited), _log)
+        is_awaited = self._is_awaited or log.partition == METADATA_PARTITION
+        self._health.report(Problem("flush", log.partition, f"{log.partition}: {message}", is_awaited), _log)
         self._blocked.add(log)
         self._waiting.append(flush)
         if len(self._waiting) == 1:

@@ -6,11 +6,14 @@ never closed: a fetch can finish even if retention or topic deletion removes the
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable
 from typing import Final, final
 
 from ottla.storage.fs.files import File, FileSystem, is_out_of_descriptors
+
+_log = logging.getLogger(__name__)
 
 _RESERVED_DESCRIPTORS: Final = 256
 """Kept for sockets, checkpoints and index files."""
@@ -24,11 +27,13 @@ class SegmentFile:
     may read or sync a leased one.
     """
 
-    __slots__ = ("_file", "_leases", "_open_files", "_retired", "path", "touched")
+    __slots__ = ("_file", "_leases", "_open_files", "_retired", "close_error", "path", "touched")
 
     def __init__(self, open_files: OpenFiles, path: str) -> None:
         self.path = path
         self.touched = False
+        self.close_error: OSError | None = None
+        """A write error that closing has reported. No later sync reports it again, so none proves anything."""
         self._open_files = open_files
         self._file: File | None = None
         self._leases = 0
@@ -63,6 +68,12 @@ class SegmentFile:
         if not self._leases:
             self._close()
 
+    def sync(self, file: File) -> None:
+        """Sync the open `file`. Raises `OSError`, also for an unresolved `close_error`."""
+        if self.close_error is not None:
+            raise self.close_error
+        file.sync()
+
     def move_to(self, open_files: OpenFiles) -> None:
         """Close the file and assign it to another cache. It must not be leased."""
         self._close()
@@ -81,10 +92,14 @@ class SegmentFile:
         return True
 
     def _close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
+        file, self._file = self._file, None
+        if file is not None:
             self._open_files.note_closed()
+            try:
+                file.close()
+            except OSError as error:  # not raised, because the caller may only be making room for another file
+                self.close_error = error.with_traceback(None)
+                _log.warning("closing %s failed, so its latest writes are in doubt: %s", self.path, error)
 
 
 class OpenFiles:

@@ -84,7 +84,8 @@ class File(Protocol):
     def is_resident(self, position: int, size_bytes: int) -> bool:
         """False when reading the range could wait for the disk."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release the descriptor, even if that raises `OSError` for an earlier write, as it can on NFS."""
 
 
 class Lock(Protocol):
@@ -137,6 +138,12 @@ class FileSystem(Protocol):
 
     def sync_volume(self, path: str) -> bool:
         """Sync everything on the volume that holds `path`. After False, files must be synced one by one."""
+
+    def volume_id(self, path: str) -> int:
+        """Return a number that differs between volumes. Links are followed."""
+
+    def is_temporary(self) -> bool:
+        """True if the files need not survive a power cut, as those of a test broker."""
 
     def make_read_only(self, path: str) -> None:
         """Give a finished file the mode 0400, as Kafka does with metadata snapshots."""
@@ -220,7 +227,9 @@ class LocalFile:
         return is_cached(self.descriptor, position, size_bytes)
 
     def close(self) -> None:
-        os.close(self.descriptor)
+        descriptor, self.descriptor = self.descriptor, -1  # the number may soon belong to another file
+        if descriptor >= 0:
+            os.close(descriptor)
 
 
 class _HardLinkedFile(LocalFile):
@@ -359,6 +368,12 @@ class LocalFileSystem:
 
     def sync_volume(self, path: str) -> bool:
         return sync_volume(path)
+
+    def volume_id(self, path: str) -> int:
+        return os.stat(path).st_dev
+
+    def is_temporary(self) -> bool:
+        return False
 
     def make_read_only(self, path: str) -> None:
         os.chmod(path, _READ_ONLY_MODE)

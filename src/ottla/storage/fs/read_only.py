@@ -317,6 +317,12 @@ class OverlayFileSystem:
     def sync_volume(self, path: str) -> bool:
         return True
 
+    def volume_id(self, path: str) -> int:
+        return 0
+
+    def is_temporary(self) -> bool:
+        return True
+
     def make_read_only(self, path: str) -> None:
         self._get(path)
 

@@ -140,7 +140,7 @@ class JafkaLog(ABC):
             last.file.get().truncate(end - last.start)
             last.size = end - last.start
             if self._context.syncs_appends:  # otherwise a crash could mix old and new data
-                last.file.get().sync()
+                last.file.sync(last.file.get())
         self._positions.cut(end)
         self._sync_directory()
 

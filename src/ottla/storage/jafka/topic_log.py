@@ -162,7 +162,7 @@ class JafkaTopicLog(JafkaLog):
         if self._needs_sync:
             if not self._may_have_holes:  # the killed process may have had no time to record a failed fsync
                 write_again(segment.file.get(), max(known.position - segment.start, 0), segment.size)
-            segment.file.get().sync()
+            segment.file.sync(segment.file.get())
         position, kafka_offset = known.position, known.kafka_offset
         with suppress(CorruptMessage, InvalidRecord):
             for walked in self._count(segment, position, segment.end):

@@ -15,6 +15,7 @@ from ottla.storage.logdir.directory import DELETE_SUFFIX, LogDirectory
 
 MIN_BYTES: Final = 32 * 1024
 NO_EPOCH: Final = -1
+UNAPPLIED_SUFFIX: Final = ".unapplied"
 _FREE_SPACE_DIVISOR: Final = 32
 _UNKNOWN_VOLUME_BYTES: Final = 256 * 1024
 _FILL_BYTES: Final = 32 * 1024
@@ -52,8 +53,8 @@ class JournalFile:
         self._header.sync()
 
     def close(self) -> None:
-        self.frames.close()
-        self._header.close()
+        with closing(self._header):
+            self.frames.close()
 
 
 def affordable_bytes(filesystem: FileSystem, directory: str, max_bytes: int) -> int:
@@ -67,6 +68,12 @@ def remove_journal(filesystem: FileSystem, directory: str) -> None:
     """Durably remove a journal whose entries are all in synced segments. Raises `OSError`."""
     filesystem.remove(f"{directory}/{FILE_NAME}")
     filesystem.sync_directory(directory)
+
+
+def unapplied_names(filesystem: FileSystem, directory: str) -> list[str]:
+    """Return the names of the journals that a replay has set aside. Raises `OSError`."""
+    names = filesystem.list(directory)
+    return sorted(name for name in names if name.startswith(FILE_NAME) and name.endswith(UNAPPLIED_SUFFIX))
 
 
 def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LogDirectory]) -> int:

@@ -8,9 +8,9 @@ from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.health import Problem
-from ottla.model import ZERO_TOPIC_ID
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.journal.file import read_quorum_epoch
+from ottla.storage.journal.file import read_quorum_epoch, unapplied_names
 from ottla.storage.journal.layout import FILE_NAME
 from ottla.storage.journal.writer import Journal, JournaledLog
 from ottla.storage.log.context import LogContext
@@ -33,6 +33,7 @@ class Journals:
         self._background = background
         self._max_bytes = config.integer("ottla.journal.bytes") if context.syncs_appends else 0
         self._by_directory: dict[LogDirectory, Journal] = {}
+        self._end_offsets: dict[TopicPartition, int] = {}
 
     def open(self) -> None:
         """Prepare a journal for each of the registry's directories, without creating files."""
@@ -41,23 +42,34 @@ class Journals:
             journal = Journal(directory, self._max_bytes, self._context, self._background, quorum_epoch)
             self._by_directory[directory] = journal
 
-    def replay(self) -> None:
+    def replay(self, has_topic: Callable[[TopicId], bool] | None = None) -> None:
         """Apply and remove the journals that a crash left, whatever the settings are now. Raises `DirectoryError`."""
         filesystem = self._context.filesystem
         for directory in self._registry.directories:
             filesystem.remove(f"{directory.path}/{FILE_NAME}.tmp")
+            for name in unapplied_names(filesystem, directory.path):
+                self._replay(directory, name, has_topic)
             if filesystem.exists(f"{directory.path}/{FILE_NAME}"):
-                self._replay(directory)
+                self._replay(directory, FILE_NAME, has_topic)
 
-    def _replay(self, directory: LogDirectory) -> None:
-        from ottla.storage.journal.replay import replay_journal  # not needed after a clean shutdown
+    def _replay(self, directory: LogDirectory, name: str, has_topic: Callable[[TopicId], bool] | None) -> None:
+        from ottla.storage.journal.replay import is_waiting, replay_journal  # not needed after a clean shutdown
 
-        replayed = replay_journal(self._context.filesystem, directory, self._registry.all_directories)
-        for partition, end_offset in replayed.end_offsets.items():
-            self._registry.location(partition).acknowledged_offset = end_offset
+        filesystem, path = self._context.filesystem, f"{directory.path}/{name}"
+        if name != FILE_NAME and not is_waiting(filesystem, path):
+            _log.warning("%s may hold acknowledged records; apply it with `ottla storage repair`, or delete it", path)
+            return
+        replayed = replay_journal(filesystem, directory, self._registry.all_directories, has_topic, name)
+        self._end_offsets.update(replayed.end_offsets)
         if replayed.problem is not None:
-            path = f"{directory.path}/{FILE_NAME}"
             self._context.health.report(Problem("data-loss", path, f"{path} {replayed.problem}"), _log)
+
+    def note_replayed(self) -> None:
+        """Tell recovery how far the replayed logs were acknowledged, once the registry has found them for good."""
+        for partition, end_offset in self._end_offsets.items():
+            location = self._registry.location(partition)
+            location.acknowledged_offset, location.is_clean = end_offset, False
+        self._end_offsets.clear()
 
     def attach(self, log: PartitionLog) -> None:
         """Connect a log that was just opened or moved to its directory's journal."""

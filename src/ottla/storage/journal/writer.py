@@ -75,7 +75,9 @@ class JournaledLog(JournalLink):
         """True if one small entry would make the whole log durable."""
         log = self.log
         active = log.active
-        return active is self.segment and active.size_bytes - self.position <= MAX_ENTRY_BYTES and not log.is_moving
+        if active is not self.segment or log.is_moving or active.file.close_error is not None:
+            return False
+        return active.size_bytes - self.position <= MAX_ENTRY_BYTES
 
     def is_synced_to(self, offset: int) -> bool:
         return self.synced_offset >= offset or self.is_discarded
@@ -287,7 +289,7 @@ class Journal:
         for link in full.segments:
             if not link.is_synced_to(link.journaled_offset):
                 self._unsynced[link] = link.journaled_offset
-                self._context.schedule_flush(link.log)
+                self._context.defer_flush(link.log)
         self._release_when_synced()
 
     def note_synced(self, link: JournaledLog) -> None:

@@ -8,7 +8,7 @@ from functools import partial
 from ottla.clock import Clock
 from ottla.engine import Offload
 from ottla.health import Health
-from ottla.model import TopicPartition
+from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
@@ -20,6 +20,7 @@ class LogContext:
 
     __slots__ = (
         "clock",
+        "defer_flush",
         "filesystem",
         "health",
         "offload",
@@ -28,6 +29,7 @@ class LogContext:
         "retries",
         "schedule_flush",
         "syncs_appends",
+        "syncs_metadata",
     )
 
     def __init__(
@@ -40,6 +42,8 @@ class LogContext:
         schedule_flush: Callable[[Flushable], None],
         syncs_appends: bool,
         health: Health | None = None,
+        defer_flush: Callable[[Flushable], None] | None = None,
+        syncs_metadata: bool = False,
     ) -> None:
         self.clock = clock
         self.health = Health() if health is None else health
@@ -48,8 +52,15 @@ class LogContext:
         self.offload = offload
         self.open_files = open_files
         self.schedule_flush = schedule_flush
+        self.defer_flush = schedule_flush if defer_flush is None else defer_flush
+        """Schedules a flush that no request waits for."""
         self.syncs_appends = syncs_appends
+        self.syncs_metadata = syncs_metadata
         self.on_advance: Callable[[TopicPartition], None] | None = None
+
+    def syncs(self, partition: TopicPartition) -> bool:
+        """True if a log's appends wait for the disk."""
+        return self.syncs_appends or (self.syncs_metadata and partition == METADATA_PARTITION)
 
     def notify_soon(self, partition: TopicPartition) -> None:
         """Report that deletion or truncation changed a log's offsets, once the current operation has finished."""

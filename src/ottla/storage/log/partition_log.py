@@ -38,6 +38,7 @@ from ottla.storage.fs.file_cache import OpenFiles, SegmentFile
 from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.failed_close import resolve_close_errors
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
@@ -77,6 +78,7 @@ class PartitionLog:
         "_recovered_offset",
         "_roll_limits",
         "_segments",
+        "_syncs_appends",
         "active",
         "config",
         "directory",
@@ -148,6 +150,7 @@ class PartitionLog:
         self.resume_writer: ResumeWriter | None = None
         self.pending_flush = PendingFlush()
         self._context = context
+        self._syncs_appends = context.syncs(partition)
         self._segments = SegmentList(segments)
         self._pending: deque[Ticket] = deque()
         self._flushing: FlushWork | None = None
@@ -317,7 +320,7 @@ class PartitionLog:
     def _new_ticket(self, base_offset: int, last_offset: int, log_append_time_ms: int) -> Ticket:
         """Return the ticket of a written batch. Under the `fsync` policy it waits for a flush."""
         context = self._context
-        is_durable = not context.syncs_appends
+        is_durable = not self._syncs_appends
         ticket = Ticket(
             context.offload, base_offset, last_offset, log_append_time_ms, self.log_start_offset, is_durable
         )
@@ -332,9 +335,9 @@ class PartitionLog:
             self._resolve_failed_append()
         if self.journal is not None:
             self.journal.commit()
-        elif context.syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
+        elif self._syncs_appends or self._flush_messages <= self.log_end_offset - self.flushed_offset:
             context.schedule_flush(self)
-        if not context.syncs_appends:
+        if not self._syncs_appends:
             self._advance_high_watermark(self.log_end_offset)
 
     def _duplicate_ticket(self, duplicate: ProducedBatch) -> Ticket:
@@ -391,7 +394,7 @@ class PartitionLog:
 
         A running flush may be writing the same file, so the write is deferred then too.
         """
-        if self._context.syncs_appends or self._flushing is not None:
+        if self._syncs_appends or self._flushing is not None:
             self.pending_flush.has_epoch = True
             self._context.schedule_flush(self)
             return
@@ -456,7 +459,7 @@ class PartitionLog:
         else:
             self._segments.add_warm(old)
         self._roll_limits = RollLimits(self.active, self.config)
-        if context.syncs_appends or len(self.pending_flush.rolled) >= _MAX_UNFLUSHED_SEGMENTS:
+        if self._syncs_appends or len(self.pending_flush.rolled) >= _MAX_UNFLUSHED_SEGMENTS:
             context.schedule_flush(self)
         if self.journal is not None and self.config.is_compacted:
             self.journal.release_soon()
@@ -544,14 +547,14 @@ class PartitionLog:
         less with appends.
         """
         if self.pending_flush.rolled and self.failure is None:
-            self._context.schedule_flush(self)
+            self._context.defer_flush(self)
 
     def flush_when_due(self) -> None:
         """Schedule a flush if `flush.ms` has elapsed."""
         now = self._context.clock.monotonic()
         if self.has_unflushed and self.failure is None and now - self.last_timed_flush >= self.config.flush_ms / 1000:
             self.last_timed_flush = now
-            self._context.schedule_flush(self)
+            self._context.defer_flush(self)
 
     def note_unsynced_from(self, offset: int) -> None:
         """Record that recovery has left the records from `offset` on to the next flush. Their retries wait for it."""
@@ -559,19 +562,24 @@ class PartitionLog:
 
     def sync_now(self) -> None:
         """Sync the unflushed segments on this thread, without completing tickets. Raises `OSError`."""
+        resolve_close_errors(self._segments.all, self.flushed_offset)
         for segment in self._segments.all:
             if segment.next_offset >= self.flushed_offset:
                 file = segment.file.get()
                 try:
-                    file.sync()
+                    segment.file.sync(file)
                 except OSError as error:  # a retry would wrongly succeed
                     self.fail_flush(error)
                     raise
 
     def begin_flush(self) -> FlushWork:
         """Lease the files needed to flush everything appended so far."""
-        files = [segment.file for segment in self.pending_flush.rolled]
-        files.append(self.active.file)
+        segments = [*self.pending_flush.rolled, self.active]
+        files = [segment.file for segment in segments]
+        for file in files:
+            if file.close_error is not None:
+                resolve_close_errors(segments, self.flushed_offset)
+                break
         work = self._flushing = FlushWork(self._context.filesystem, self.log_end_offset, files)
         self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
@@ -598,7 +606,7 @@ class PartitionLog:
             self.flushed_offset = max(self.flushed_offset, end_offset)
             if self.resume_writer is not None and self.failure is None and not self.is_moving:
                 self.resume_writer.store(self.directory)
-        if self._context.syncs_appends and self.failure is None:
+        if self._syncs_appends and self.failure is None:
             self.mark_durable(end_offset)
 
     def mark_durable(self, end_offset: int) -> None:

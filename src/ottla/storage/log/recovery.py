@@ -494,7 +494,7 @@ class _Loader:
         if checked:
             is_on_disk = not self._truncated_bytes and (is_synced or self._segments[-1].next_offset <= recovery_point)
             durable_offset = max(point.durable_offset, point.log_start_offset)
-            is_in_doubt = point.is_cached and self._context.syncs_appends and MARK not in self._names
+            is_in_doubt = point.is_cached and self._context.syncs(self._partition) and MARK not in self._names
             if is_in_doubt and self._segments[-1].next_offset > durable_offset:
                 self._write_unflushed_again(durable_offset)
                 if is_on_disk:  # syncing each of so many logs now would stall the event loop
@@ -578,7 +578,7 @@ class _Loader:
         for segment in checked:
             file = segment.file.get()
             try:
-                file.sync()
+                segment.file.sync(file)
             except OSError:
                 mark_failed_flush(self._context.filesystem, self._directory, checked[0].base_offset)
                 raise

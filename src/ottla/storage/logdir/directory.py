@@ -179,8 +179,8 @@ class LogDirectory:
     def release(self) -> None:
         """Release the lock."""
         if self._lock is not None:
-            self._lock.release()
-            self._lock = None
+            lock, self._lock = self._lock, None
+            lock.release()
 
     def format(self, meta: MetaProperties) -> None:
         """Assign an identity and write `meta.properties`."""
@@ -235,6 +235,13 @@ class LogDirectory:
         if self.was_clean:
             self._filesystem.remove(self._file(CLEAN_SHUTDOWN))
             self._filesystem.sync_directory(self.path)
+
+    def require_recovery(self) -> None:
+        """Make startup recover the logs as after a power cut, until it has recorded otherwise. Raises `OSError`."""
+        self.may_have_holes = True
+        self._filesystem.remove(self._file(BOOT_ID))
+        self._filesystem.remove(self._file(CLEAN_SHUTDOWN))
+        self._filesystem.sync_directory(self.path)
 
     def write_clean_shutdown(self, broker_epoch: int) -> None:
         """Record that all data is durable. Nothing may be written afterwards."""

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import pairwise
 from typing import NamedTuple
 
-from ottla.model import TopicPartition
+from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.file_names import file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.segment import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, format_offset
@@ -27,6 +27,7 @@ class ExpectedLogs(NamedTuple):
     compacted_topics: Collection[str]
     is_only_directory: bool
     """True if the broker has no other log directory that could hold them."""
+    topic_ids: Collection[TopicId] = ()
 
 
 def find_missing(filesystem: FileSystem, path: str, expected: ExpectedLogs | None) -> Iterator[Finding]:

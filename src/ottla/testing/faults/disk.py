@@ -43,6 +43,9 @@ class ScratchDisk(FaultyFileSystem):
     def sync_volume(self, path: str) -> bool:
         return True
 
+    def is_temporary(self) -> bool:
+        return True
+
     def volume_bytes(self, path: str) -> tuple[int, int]:
         total, usable = super().volume_bytes(path)
         return total, 0 if any(fault.is_active for fault in self.full) else usable

@@ -229,6 +229,12 @@ class FaultyFileSystem:
     def sync_volume(self, path: str) -> bool:
         return self._files.sync_volume(path)
 
+    def volume_id(self, path: str) -> int:
+        return self._files.volume_id(path)
+
+    def is_temporary(self) -> bool:
+        return self._files.is_temporary()
+
     def make_read_only(self, path: str) -> None:
         self._files.make_read_only(path)
 

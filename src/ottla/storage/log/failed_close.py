@@ -1,0 +1,34 @@
+"""Recovers from a write error that `close` has reported, as it can on NFS when a quota is exceeded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from ottla.errors import KafkaError
+from ottla.records.batch import RecordBatch
+from ottla.storage.log.segment import Segment
+
+
+def resolve_close_errors(segments: Iterable[Segment], flushed_offset: int) -> None:
+    """Write the unflushed batches of the affected segments again, so that a sync covers them. Raises `OSError`.
+
+    If they are no longer intact, the error stays and fails that sync.
+    """
+    for segment in segments:
+        if segment.file.close_error is not None:
+            with suppress(KafkaError):  # an invalid batch header
+                if segment.next_offset <= flushed_offset or _write_again(segment, flushed_offset):
+                    segment.file.close_error = None
+
+
+def _write_again(segment: Segment, offset: int) -> bool:
+    end = segment.position_from(offset)
+    file = segment.file.get()
+    for span in segment.batches_from(end):
+        data = file.pread(span.size_bytes, span.position)
+        if len(data) != span.size_bytes or not RecordBatch(data).is_crc_valid():
+            return False
+        file.pwrite(data, span.position)
+        end += span.size_bytes
+    return end == segment.size_bytes
