@@ -2,7 +2,7 @@
 
 A flush starts after the event loop's current callbacks, so appends of one iteration share it and flushes of several
 logs are submitted together. Appends that arrive while it runs share the next one. Deferred flushes, for which no
-request waits, have a queue of their own and take at most half of the slots, so neither kind holds up the other.
+request waits, have a queue of their own and take only some of the slots, so neither kind holds up the other.
 
 Most flushes sync one open file and go to the kernel (`Offload.sync`); the others run on a thread. A flush that cannot
 open a file is retried after a pause. A failed sync is passed to the log.
@@ -31,6 +31,8 @@ _log = logging.getLogger(__name__)
 
 MAX_CONCURRENT_FLUSHES: Final = 64
 """Limits concurrent flushes, because each keeps its files open."""
+_DEFERRED_DIVISOR: Final = 8
+"""Deferred flushes get this fraction of them. More would delay the others in the disk's queue."""
 PAUSE_SECONDS: Final = 0.1
 """The retry delay after a file could not be opened."""
 SHUTDOWN_PAUSES: Final = 20
@@ -305,7 +307,7 @@ class Flusher:
         self._is_beginning = False
         syncs: list[Sync] = []
         while self._begun < self._max_concurrent:
-            is_deferred = bool(self._deferred) and 2 * len(self._deferred_begun) < self._max_concurrent
+            is_deferred = bool(self._deferred) and len(self._deferred_begun) * _DEFERRED_DIVISOR < self._max_concurrent
             if is_deferred:
                 log = self._deferred.popitem(last=False)[0]
                 log.flush_state = SCHEDULED
