@@ -87,9 +87,9 @@ class TopicChanges:
     __slots__ = ("created", "deleted", "moved", "reconfigured", "reconfigures_all")
 
     def __init__(self) -> None:
-        self.created: list[str] = []
+        self.created: dict[str, None] = {}  # dicts as ordered sets
         self.deleted: list[TopicImage] = []
-        self.reconfigured: list[str] = []
+        self.reconfigured: dict[str, None] = {}
         self.moved: set[str] = set()
         self.reconfigures_all = False
 
@@ -297,7 +297,7 @@ class MetadataState:
         self._topics[topic_id] = self._by_name[record.name] = topic
         if "." in record.name or "_" in record.name:
             self._collisions.setdefault(collision_key(record.name), set()).add(record.name)
-        self.changes.created.append(record.name)
+        self.changes.created[record.name] = None
 
     def _remove_topic(self, record: RemoveTopicRecord, raw: bytes) -> None:
         topic = self._known_topic(record.topic_id)
@@ -328,8 +328,7 @@ class MetadataState:
             leader_recovery_state=record.leader_recovery_state,
         )
         topic.image = None
-        if topic.name not in self.changes.created:
-            self.changes.created.append(topic.name)
+        self.changes.created[topic.name] = None
 
     def _change_partition(self, record: PartitionChangeRecord, raw: bytes) -> None:
         topic = self._known_topic(record.topic_id)
@@ -363,8 +362,8 @@ class MetadataState:
         topic = self._by_name.get(record.resource_name)
         if record.resource_type == ResourceType.TOPIC and topic is not None:
             topic.image = None
-            if topic.partitions and topic.name not in self.changes.reconfigured:  # a new topic has none yet
-                self.changes.reconfigured.append(record.resource_name)
+            if topic.partitions:  # a new topic has none yet
+                self.changes.reconfigured[topic.name] = None
 
     def _set_producer_ids(self, record: ProducerIdsRecord, raw: bytes) -> None:
         self._producer_ids = record
