@@ -624,6 +624,10 @@ class ControllerIdNotRegistered(KafkaError, code=136, name="CONTROLLER_ID_NOT_RE
     sentence = "No controller with this id is registered."
 
 
+class DecompressionLimitExceeded(InvalidRecord):
+    """Records decompress to more than the limit. A producer gets `MessageTooLarge` instead."""
+
+
 def _table(root: type[KafkaError]) -> Iterator[tuple[int, type[KafkaError]]]:
     for cls in root.__subclasses__():
         if "code" in cls.__dict__:

@@ -160,7 +160,7 @@ async def test_a_bomb_neither_grows_nor_stops_the_broker(room: WireBroker) -> No
         assert (await other.ask(MetadataRequest(topics=[]), 12)).brokers
         slowest = max(slowest, time.thread_time() - begin)
         answer = await attacker.receive_answer(ProduceResponse, 12, number)
-        assert answer.responses[0].partition_responses[0].error_code == INVALID_RECORD
+        assert answer.responses[0].partition_responses[0].error_code == MESSAGE_TOO_LARGE
 
     assert slowest < 1.0
 

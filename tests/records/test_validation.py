@@ -208,7 +208,7 @@ def test_junk_behind_the_batch_is_cut_off() -> None:
 def test_a_bomb_is_refused_at_the_bound(codec: Codec) -> None:
     records = produced(codec, value=bytes(1_000_000), count=8)
 
-    with pytest.raises(InvalidRecord):
+    with pytest.raises(MessageTooLarge, match="decompresses to more than 4000000 bytes"):
         validate_produced(records, ProduceRules(max_inflated_bytes=4_000_000), NOW_MS)
 
 

@@ -101,7 +101,9 @@ class LagReader:
             reads += 1
             data, aborted, stable_offset = await self._batches(partition, search.offset, max_bytes, isolation)
             batches, problem = split_readable(data, with_legacy=False)
-            reader = RecordReader(batches, search.offset, end=problem, limit=end, aborted=Aborted(aborted))
+            reader = RecordReader(
+                batches, search.offset, end=problem, limit=end, aborted=Aborted(aborted), piece_bytes=0
+            )
             if records := reader.next_records():
                 search.timestamp_ms = records[0].timestamp
             elif reader.next_fetch_offset > search.offset:

@@ -205,9 +205,13 @@ class RecordBatch:
 
     def decode(self, *, is_strict: bool = False) -> list[Record]:
         """Return the records as a list. This is the consumer's fast path, which checks lengths strictly."""
+        return self.decode_payload(self.payload(), is_strict=is_strict)
+
+    def decode_payload(self, payload: bytes, *, is_strict: bool = False) -> list[Record]:
+        """Like `decode`, given the result of `payload`."""
         is_append_time = self.attributes & TIMESTAMP_TYPE_BIT != 0
         return decode_records(
-            self.payload(),
+            payload,
             self.count,
             base_offset=self.base_offset,
             base_timestamp=self.max_timestamp if is_append_time else self.base_timestamp,

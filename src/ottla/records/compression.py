@@ -68,7 +68,7 @@ def deflate(codec: Codec, data: bytes | bytearray | memoryview, level: int | Non
 
 
 def inflate(codec: int, data: memoryview, limit_bytes: int = MAX_INFLATED_BYTES) -> bytes:
-    """Decompress records. Raises as `Codec.of`, and `InvalidRecord` if they are corrupt or exceed `limit_bytes`."""
+    """Decompress records. Raises as `Codec.of`, `InvalidRecord` and its subclass `DecompressionLimitExceeded`."""
     if not codec:
         return bytes(data)
     inflater = _inflaters.get(codec)

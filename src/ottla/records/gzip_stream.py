@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-from ottla.errors import InvalidRecord
+from ottla.errors import DecompressionLimitExceeded, InvalidRecord
 
 _MAGIC: Final = b"\x1f\x8b"
 _WINDOW: Final = 31  # selects the gzip wrapper and the largest window
@@ -35,7 +35,7 @@ def inflate_gzip(data: memoryview, limit_bytes: int) -> bytes:
         except zlib.error as error:
             raise InvalidRecord(f"gzip data is corrupt: {error}") from error
         if left < 0:
-            raise InvalidRecord(f"decompressed records exceed the limit of {limit_bytes} bytes")
+            raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
         if packed[position : position + 2] != _MAGIC:
             return parts[0] if len(parts) == 1 else b"".join(parts)
 

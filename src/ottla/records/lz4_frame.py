@@ -16,7 +16,7 @@ import cramjam
 from lz4.block import LZ4BlockError, decompress
 from xxhash import xxh32_intdigest
 
-from ottla.errors import InvalidRecord
+from ottla.errors import DecompressionLimitExceeded, InvalidRecord
 
 _MAGIC: Final = b"\x04\x22\x4d\x18"
 _BLOCK_BYTES: Final = 64 * 1024
@@ -84,7 +84,7 @@ def inflate_lz4(data: memoryview, limit_bytes: int, *, check_header: bool = True
         part = bytes(block) if word & _STORED_BIT else _inflate_block(block, max_block_bytes)
         total += len(part)
         if total > limit_bytes:
-            raise InvalidRecord(f"decompressed records exceed the limit of {limit_bytes} bytes")
+            raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
         parts.append(part)
     if flags & _CONTENT_CHECKSUM_BIT:
         _read_int(data, position)

@@ -37,8 +37,9 @@ from ottla.records.batch import (
     RecordBatch,
 )
 from ottla.records.control import ControlType, control_type_of
+from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch
-from ottla.records.record import Record
+from ottla.records.record import MIN_TIMESTAMP, Record
 
 NO_LIMIT: Final = (1 << 63) - 1
 """For Fetch responses, which the broker has already limited."""
@@ -149,6 +150,9 @@ class RecordReader:
         "_end",
         "_index",
         "_limit",
+        "_piece_bytes",
+        "_resume_offset",
+        "decoded_bytes",
         "leader_epoch",
         "next_fetch_offset",
         "position",
@@ -164,14 +168,23 @@ class RecordReader:
         limit: int = NO_LIMIT,
         aborted: Aborted | None = None,
         check_crcs: bool = True,
+        piece_bytes: int | None = None,
     ) -> None:
-        """`end` is the problem after the last batch, if any. Pass `aborted` only under read_committed."""
+        """`end` is the problem after the last batch, if any. Pass `aborted` only under read_committed.
+
+        The broker bounds its work with `piece_bytes`: a batch that decompresses to more is returned in pieces of about
+        that size, without headers, and is not validated as a unit.
+        """
+        self._piece_bytes = piece_bytes
+        self._resume_offset: int | None = None  # where the latest piece ended, if not with its batch
         self._batches = batches
         self._index = 0
         self._end = end
         self._limit = limit
         self._aborted = aborted
         self._check_crcs = check_crcs
+        self.decoded_bytes = 0
+        """With `piece_bytes`, how much has been decompressed so far."""
         self.position = fetch_offset
         self.next_fetch_offset = fetch_offset
         self.leader_epoch = -1
@@ -200,7 +213,11 @@ class RecordReader:
                     return []
             elif self._aborted is not None and isinstance(batch, RecordBatch):
                 self._aborted.pass_over(batch)
-            self._index += 1
+            if self._resume_offset is None:
+                self._index += 1
+            else:
+                next_offset = self._resume_offset
+                self._resume_offset = None
             if isinstance(batch, RecordBatch):
                 self.leader_epoch = batch.partition_leader_epoch
             visible = self._within(records)
@@ -221,12 +238,32 @@ class RecordReader:
             elif self._aborted is not None and self._aborted.is_void(batch):
                 return None
             elif not batch.is_control:
-                records += batch.decode(is_strict=True)
+                records += self._decode(batch)
         except UnsupportedCompressionType as unknown:
             return _problem(Damage.BATCH, unknown, batch)
         except InvalidRecord as damaged:
             return _problem(Damage.RECORD, damaged, batch)
         return None
+
+    def _decode(self, batch: RecordBatch) -> list[Record]:
+        piece_bytes = self._piece_bytes
+        if piece_bytes is None:
+            return batch.decode(is_strict=True)
+        payload = batch.payload()
+        self.decoded_bytes += len(payload)
+        if len(payload) <= piece_bytes:
+            return batch.decode_payload(payload, is_strict=True)
+        cursor = RecordCursor(batch, payload)
+        if not cursor.seek(self.next_fetch_offset, MIN_TIMESTAMP):
+            return []
+        stop = cursor.end + piece_bytes
+        records = [cursor.without_headers()]
+        while cursor.advance():
+            if cursor.end > stop and records[0].offset < cursor.offset <= min(batch.last_offset, self._limit - 1):
+                self._resume_offset = int(cursor.offset)
+                break
+            records.append(cursor.without_headers())
+        return records
 
     def _within(self, records: list[Record]) -> list[Record]:
         """Drop records outside the offset bounds. This is rare, since the bounds are usually batch boundaries."""

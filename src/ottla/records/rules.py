@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Final, NoReturn, final
 
 from mypy_extensions import i64
@@ -17,6 +17,8 @@ from ottla.records.compression import MAX_INFLATED_BYTES, Codec
 from ottla.records.record import Record
 
 _SHOWN_RECORD_ERRORS: Final = 3
+MAX_RECORD_ERRORS: Final = 10_000
+"""Checking stops here, because each error is far larger than the smallest record."""
 
 INFLATED_TIMES: Final = 64
 """The decompression limit as a multiple of the maximum batch size: above real ratios, yet quick to reach."""
@@ -94,15 +96,17 @@ class ProduceRules:
 
 
 def check_each_record(
-    records: Sequence[Record], rules: ProduceRules, now_ms: int, *, is_marked_append_time: bool
+    records: Iterable[Record], rules: ProduceRules, now_ms: int, *, is_marked_append_time: bool
 ) -> None:
-    """Raise `RecordValidationFailed`, listing every record that violates a rule, if there is any.
+    """Raise `RecordValidationFailed`, listing the records that violate a rule, if there are any.
 
     `is_marked_append_time` means that the producer set the LogAppendTime bit, which only a broker may set.
     """
     record_errors: list[tuple[int, str | None]] = []
     is_any_timestamp = False
     for index, record in enumerate(records):
+        if len(record_errors) == MAX_RECORD_ERRORS:
+            break
         if rules.is_compacted and record.key is None:
             record_errors.append((index, "a compacted topic does not accept a record without a key"))
             continue

@@ -12,7 +12,7 @@ from typing import Final
 
 from cramjam import DecompressionError, snappy
 
-from ottla.errors import InvalidRecord
+from ottla.errors import DecompressionLimitExceeded, InvalidRecord
 
 _MAGIC: Final = b"\x82SNAPPY\x00"
 _HEADER: Final = _MAGIC + struct.pack(">ii", 1, 1)
@@ -62,7 +62,7 @@ def _inflate_block(block: memoryview, limit_bytes: int) -> bytes:
     """Decompress a raw block, checking its declared size before allocating."""
     try:
         if snappy.decompress_raw_len(block) > limit_bytes:
-            raise InvalidRecord(f"decompressed records exceed the limit of {limit_bytes} bytes")
+            raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
         return bytes(snappy.decompress_raw(block))
     except DecompressionError as error:
         raise InvalidRecord(f"snappy data is corrupt: {error}") from error

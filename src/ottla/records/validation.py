@@ -22,6 +22,7 @@ from mypy_extensions import i64, mypyc_attr
 
 from ottla.errors import (
     CorruptMessage,
+    DecompressionLimitExceeded,
     InvalidRecord,
     MessageTooLarge,
     UnsupportedCompressionType,
@@ -55,8 +56,9 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import DEFAULT_LEVELS, Codec, inflate
 from ottla.records.control import marker_of
 from ottla.records.crc32c import crc32c
+from ottla.records.cursor import RecordCursor, records_without_headers
 from ottla.records.legacy import split_any
-from ottla.records.record import Record, RecordWalk, decode_records, walk_records
+from ottla.records.record import RecordWalk, walk_records
 from ottla.records.rules import ProduceRules, check_each_record
 
 __all__ = ["ProduceRules", "ValidatedBatch", "check_request", "has_transactional_batch", "validate_produced"]
@@ -239,7 +241,7 @@ def _validate_records(
         target = _NONE  # control batches are never compressed
     payload, records_at = batch, i64(RECORDS_AT)
     if source != _NONE:
-        payload, records_at = inflate(int(source), view[RECORDS_AT:], inflate_limit), 0
+        payload, records_at = _inflate(source, view, inflate_limit), 0
     count = i64(read_i32_be(batch, RECORD_COUNT_AT))
     walk = walk_records(payload, count, read_i64_be(batch, BASE_TIMESTAMP_AT), records_at)
     if source != _NONE and walk.largest_bytes > rules.max_record_bytes:
@@ -250,12 +252,20 @@ def _validate_records(
         _spread_append_time(walk, batch)
     if _may_violate_rules(walk, attributes, rules, now_ms):
         is_marked: bool = attributes & TIMESTAMP_TYPE_BIT != 0
-        check_each_record(_decode(payload[records_at:], batch), rules, int(now_ms), is_marked_append_time=is_marked)
+        records = records_without_headers(RecordCursor(RecordBatch(batch), payload[records_at:]))
+        check_each_record(records, rules, int(now_ms), is_marked_append_time=is_marked)
     if source != target:
         return _rebuild(payload[records_at:], batch, Codec.of(target), rules, now_ms)
     if source != _NONE and (walk.misplaced_count or read_i64_be(batch, BASE_OFFSET_AT) != 0):
         raise InvalidRecord("the offsets in the batch do not count up from 0")
     return _finish_in_place(view, batch, walk, rules, now_ms)
+
+
+def _inflate(codec: i64, view: memoryview, limit_bytes: int) -> bytes:
+    try:
+        return inflate(int(codec), view[RECORDS_AT:], limit_bytes)
+    except DecompressionLimitExceeded:  # producers split a batch on this error, and drop it on `InvalidRecord`
+        raise MessageTooLarge(f"the batch decompresses to more than {limit_bytes} bytes") from None
 
 
 def _spread_append_time(walk: RecordWalk, header: bytes) -> None:
@@ -274,17 +284,6 @@ def _may_violate_rules(walk: RecordWalk, attributes: i64, rules: ProduceRules, n
     if walk.min_timestamp < 0:  # absent, or so extreme that differences overflow
         return True
     return walk.max_timestamp - now_ms > rules.after_max_ms or now_ms - walk.min_timestamp > rules.before_max_ms
-
-
-def _decode(payload: bytes, header: bytes) -> list[Record]:
-    is_append_time = i64(read_i16_be(header, ATTRIBUTES_AT)) & TIMESTAMP_TYPE_BIT != 0
-    return decode_records(
-        payload,
-        i64(read_i32_be(header, RECORD_COUNT_AT)),
-        base_offset=0,
-        base_timestamp=read_i64_be(header, MAX_TIMESTAMP_AT if is_append_time else BASE_TIMESTAMP_AT),
-        has_one_time=is_append_time,
-    )
 
 
 def _finish_in_place(
@@ -346,7 +345,9 @@ def _rebuild(payload: bytes, header: bytes, codec: Codec, rules: ProduceRules, n
     )
     max_timestamp: i64 = NO_TIMESTAMP_MS
     max_offset_delta: i64 = 0
-    for record in _decode(payload, header):
+    cursor = RecordCursor(RecordBatch(header), payload)
+    while cursor.advance():
+        record = cursor.decode()
         if record.timestamp < NO_TIMESTAMP_MS:
             raise InvalidRecord(f"invalid record timestamp {record.timestamp}")
         offset_delta = builder.append(record.timestamp, record.key, record.value, record.headers)

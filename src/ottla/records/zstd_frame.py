@@ -6,12 +6,13 @@ whose bound exceeds the limit is decompressed into a fixed buffer of that limit.
 
 from __future__ import annotations
 
+from mmap import ACCESS_COPY, mmap
 from typing import Final
 
 from cramjam import DecompressionError, zstd
 from mypy_extensions import i64
 
-from ottla.errors import InvalidRecord
+from ottla.errors import DecompressionLimitExceeded, InvalidRecord
 
 _MAGIC: Final = 0xFD2FB528
 _SKIPPABLE_MAGIC: Final = 0x184D2A5
@@ -20,6 +21,8 @@ _DICTIONARY_ID_BYTES: Final = (0, 1, 2, 4)
 _CONTENT_SIZE_BYTES: Final = (0, 2, 4, 8)
 _RAW: Final = 0
 _RUN_LENGTH: Final = 1
+_BUFFER_FULL: Final = "failed to write whole buffer"
+"""cramjam has one exception class, so only its message tells a full buffer from corrupt data."""
 
 
 def deflate_zstd(data: bytes | bytearray | memoryview, level: int) -> bytes:
@@ -35,11 +38,14 @@ def inflate_zstd(data: memoryview, limit_bytes: int) -> bytes:
     try:
         if inflated_bound(packed, limit_bytes) <= limit_bytes:
             return bytes(zstd.decompress(packed))
-        scratch = bytearray(limit_bytes)
+        scratch = memoryview(mmap(-1, limit_bytes + 1, access=ACCESS_COPY))  # only written pages take memory
         inflated_bytes = zstd.decompress_into(packed, scratch)
-        return bytes(memoryview(scratch)[:inflated_bytes])
+        if inflated_bytes <= limit_bytes:
+            return bytes(scratch[:inflated_bytes])
     except DecompressionError as error:
-        raise InvalidRecord(f"zstd data is corrupt or exceeds {limit_bytes} bytes decompressed: {error}") from error
+        if _BUFFER_FULL not in str(error):
+            raise InvalidRecord(f"zstd data is corrupt: {error}") from error
+    raise DecompressionLimitExceeded(f"decompressed records exceed the limit of {limit_bytes} bytes")
 
 
 def inflated_bound(data: bytes, enough: i64) -> int:

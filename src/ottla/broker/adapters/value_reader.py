@@ -13,7 +13,9 @@ from ottla.model import IsolationLevel
 from ottla.records.reading import RecordReader, split_readable
 
 CHUNK_BYTES: Final = 256 * 1024
-"""About ten milliseconds of decoding, unless the data is highly compressed."""
+"""About ten milliseconds of decoding."""
+PIECE_BYTES: Final = 1024 * 1024
+"""The same limit after decompression. It is larger because each piece of a batch decompresses all of it again."""
 
 
 class ValueChunk(NamedTuple):
@@ -35,9 +37,9 @@ def read_values(partition: Partition, offset: int) -> ValueChunk:
     """
     read = partition.read(offset, CHUNK_BYTES, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
     batches, end = split_readable(take_bytes(read), with_legacy=True)
-    reader = RecordReader(batches, offset, end=end, limit=read.offsets.high_watermark)
+    reader = RecordReader(batches, offset, end=end, limit=read.offsets.high_watermark, piece_bytes=PIECE_BYTES)
     values: list[bytes] = []
-    while records := reader.next_records():
+    while reader.decoded_bytes < PIECE_BYTES and (records := reader.next_records()):
         values += [record.value or b"" for record in records]
     problem = None if reader.problem is None else reader.problem.error
     return ValueChunk(values, reader.next_fetch_offset, read.size_bytes, problem)

@@ -18,6 +18,7 @@ from ottla.clock import Clock, Timers
 
 SLICE_SECONDS: Final = 0.01
 """Long enough that yielding costs little, and too short for clients to notice."""
+UNCHARGED_SECONDS: Final = 0.002
 
 PAUSE_SECONDS: Final = 10.0
 """The longest garbage collector pause. Closed connections accumulate a few megabytes in that time."""
@@ -75,6 +76,18 @@ class TimeSlices:
         if not self._is_begun:
             self._begin(now)
         return now >= self._ends_at
+
+    def is_spent(self) -> bool:
+        """Like `is_over`, but does not start a slice, which costs a timer."""
+        return self._is_begun and self._clock.monotonic() >= self._ends_at
+
+    def charge(self, started_at: float) -> bool:
+        """Count the work since `started_at` towards the slice. Returns False if it was too short to matter."""
+        if self._clock.monotonic() - started_at < UNCHARGED_SECONDS:
+            return False
+        if not self._is_begun:
+            self._begin(started_at)
+        return True
 
     def wait(self, resume: Callable[[], None]) -> None:
         """Call `resume` once in a later slice. A callback that is already queued keeps its position."""

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from ottla.broker.adapters.value_reader import PIECE_BYTES
 from ottla.broker.metadata.create_topics import NewTopic
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
@@ -133,10 +134,9 @@ class DeadLetters:
             chunk = yield from when_available(
                 partial(read, start, stop, MAX_CHUNK_BYTES, IsolationLevel.READ_UNCOMMITTED)
             )
-            reader, wanted, size = RecordReader(chunk.batches, start), dict(letters), 0
-            while size < MAX_CHUNK_BYTES and (records := reader.next_records()):
+            reader, wanted = RecordReader(chunk.batches, start, piece_bytes=PIECE_BYTES), dict(letters)
+            while reader.decoded_bytes < MAX_CHUNK_BYTES and (records := reader.next_records()):
                 originals |= {record.offset: record for record in records if record.offset in wanted}
-                size += sum(len(record.value or b"") for record in records)
                 yield
             return originals, max(start + 1, reader.next_fetch_offset)
         return originals, start + 1

@@ -1,10 +1,12 @@
 """Offset lookup by timestamp, for ListOffsets.
 
 The segment is chosen by its largest timestamp. Its time index gives a starting offset and its offset index a position.
-Batches are scanned from there, and only one that can contain the result is decoded.
+Batch headers are scanned from there. Only a batch that can contain the result is read, and its records are not built.
 """
 
 from __future__ import annotations
+
+from bisect import bisect_left
 
 from ottla.engine import TimestampOffset
 from ottla.model import (
@@ -19,6 +21,7 @@ from ottla.model import (
     NO_TIMESTAMP_MS,
 )
 from ottla.records.batch import RecordBatch
+from ottla.records.cursor import RecordCursor
 from ottla.records.legacy import LegacyBatch
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
@@ -27,15 +30,39 @@ from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, Segment
 def find_timestamp(segment: Segment, timestamp_ms: int, from_offset: int) -> TimestampOffset | None:
     """Return the first record at or above `from_offset` with a timestamp of at least `timestamp_ms`."""
     segment.load_indexes()
-    indexed_offset = segment.time_index.lookup(timestamp_ms).offset
-    position = segment.offset_index.lookup(max(indexed_offset, from_offset)).position
+    position = segment.offset_index.lookup(max(_offset_before(segment, timestamp_ms), from_offset)).position
     for span in segment.batches_from(position):
-        batch = _read_batch(segment, span)
-        if batch.max_timestamp < timestamp_ms:
-            continue
-        for record in batch.records():
-            if record.timestamp >= timestamp_ms and record.offset >= from_offset:
-                return TimestampOffset(record.timestamp, record.offset, _epoch_of(batch))
+        if span.max_timestamp_ms >= timestamp_ms and span.last_offset >= from_offset:
+            found = _find_in_batch(_read_batch(segment, span), timestamp_ms, from_offset)
+            if found is not None:
+                return found
+    return None
+
+
+def _offset_before(segment: Segment, timestamp_ms: int) -> int:
+    """Return an offset whose offset index entry is at or before the first record that reaches a time.
+
+    The time index gets an entry with each of the offset index's, if the largest timestamp has grown. The search can
+    therefore start at the offset index entry before the first time index entry that reaches the time. Starting at the
+    previous time index entry would scan the whole segment if timestamps stand still.
+    """
+    if timestamp_ms <= NO_TIMESTAMP_MS:
+        return segment.base_offset
+    index = segment.time_index
+    slot = bisect_left(range(len(index)), timestamp_ms, key=lambda slot: index[slot].timestamp_ms)
+    if slot >= len(index) - 1 and len(segment.offset_index) <= 2 * (len(index) + 1):  # it may have been full
+        return index.lookup(timestamp_ms).offset
+    return (index[slot].offset if slot < len(index) else segment.offset_of_max_timestamp) - 1
+
+
+def _find_in_batch(batch: RecordBatch | LegacyBatch, timestamp_ms: int, from_offset: int) -> TimestampOffset | None:
+    if isinstance(batch, RecordBatch):
+        cursor = RecordCursor(batch, batch.payload())
+        is_found = cursor.seek(from_offset, timestamp_ms)
+        return TimestampOffset(cursor.timestamp, cursor.offset, _epoch_of(batch)) if is_found else None
+    for record in batch.records():
+        if record.timestamp >= timestamp_ms and record.offset >= from_offset:
+            return TimestampOffset(record.timestamp, record.offset, NO_LEADER_EPOCH)
     return None
 
 
@@ -66,9 +93,12 @@ def _find_newest_above(segment: Segment, from_offset: int) -> TimestampOffset | 
 
 def _find_newest(batch: RecordBatch | LegacyBatch, from_offset: int) -> TimestampOffset | None:
     """Return the batch's first record with the largest timestamp at or above an offset."""
+    if isinstance(batch, RecordBatch):
+        found = RecordCursor(batch, batch.payload()).find_newest(from_offset)
+        return None if found is None else TimestampOffset(*found, _epoch_of(batch))
     records = [record for record in batch.records() if record.offset >= from_offset]
     newest = max(records, key=lambda record: record.timestamp, default=None)
-    return None if newest is None else TimestampOffset(newest.timestamp, newest.offset, _epoch_of(batch))
+    return None if newest is None else TimestampOffset(newest.timestamp, newest.offset, NO_LEADER_EPOCH)
 
 
 def _read_batch(segment: Segment, span: BatchSpan) -> RecordBatch | LegacyBatch:
@@ -76,9 +106,8 @@ def _read_batch(segment: Segment, span: BatchSpan) -> RecordBatch | LegacyBatch:
     return RecordBatch(data) if span.magic >= CURRENT_MAGIC else LegacyBatch(data)
 
 
-def _epoch_of(batch: RecordBatch | LegacyBatch) -> int:
-    """Return the leader epoch of a batch; older formats have none."""
-    return max(batch.partition_leader_epoch, NO_LEADER_EPOCH) if isinstance(batch, RecordBatch) else NO_LEADER_EPOCH
+def _epoch_of(batch: RecordBatch) -> int:
+    return max(batch.partition_leader_epoch, NO_LEADER_EPOCH)
 
 
 def offset_for_timestamp(log: PartitionLog, timestamp_ms: int) -> TimestampOffset | None:

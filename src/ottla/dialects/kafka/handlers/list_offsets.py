@@ -66,7 +66,8 @@ def handle(request: ListOffsetsRequest, context: RequestContext) -> Steps[ListOf
             else:
                 rows[requested.partition_index] = _row(context, pending, topic.name, requested, isolation)
             count += 1
-            if count % ITEMS_PER_STEP == 0:
+            is_search = requested.timestamp >= 0 or requested.timestamp == MAX_TIMESTAMP  # it may decompress a batch
+            if is_search or count % ITEMS_PER_STEP == 0:
                 yield
     yield from pending.wait(context.broker, request.timeout_ms)
     return ListOffsetsResponse(

@@ -67,6 +67,7 @@ from ottla.protocol.messages.produce import (
     TopicProduceData,
 )
 from ottla.protocol.mirror_tag import find_payload
+from ottla.records.batch import ATTRIBUTES_AT, CODEC_BITS, HEADER_BYTES
 from ottla.records.validation import check_request, has_transactional_batch
 
 if TYPE_CHECKING:
@@ -123,10 +124,10 @@ def handle(request: ProduceRequest, context: RequestContext) -> Settled | Steps[
     if produce.transaction is not None:
         copy_records(request.topic_data)
         return produce.run_transaction(topics)
-    for topic in topics:
-        if topic.partition_data:
-            produce.add(topic, [produce.append(topic, data) for data in topic.partition_data])
-    return produce.finish()
+    if produce.append_within_slice(topics):
+        return produce.finish()
+    copy_records(request.topic_data)
+    return produce.append_in_steps(topics)
 
 
 def copy_records(topics: list[TopicProduceData]) -> None:
@@ -154,10 +155,13 @@ class _Produce:
     __slots__ = (
         "_acks",
         "_context",
+        "_is_due",
         "_merger",
+        "_partitions",
         "_refusal",
         "_response",
         "_timeout_ms",
+        "_topic_index",
         "_transactional_id",
         "_unflushed",
         "transaction",
@@ -173,6 +177,9 @@ class _Produce:
         self._unflushed: list[tuple[PartitionProduceResponse, Ticket]] = []
         self._response = new_produce_response()
         self._merger: DuplicateMerger | None = None
+        self._is_due = False  # it has waited for a time slice, and must make progress
+        self._topic_index = 0  # the topic that is being appended to, and the responses of its partitions so far
+        self._partitions: list[PartitionProduceResponse] = []
 
     def scan(self, partitions: Sequence[PartitionProduceData]) -> bool:
         """Look for a transactional batch or a corrupt batch header, which fails the whole request.
@@ -207,7 +214,7 @@ class _Produce:
                 self._enlist(transaction, topic, data)
             if self._context.is_long:
                 yield
-        append = self._append_in_steps(topics)
+        append = self.append_in_steps(topics)
         return (yield from (transaction.verify_then(append) if self._refusal is None else append))
 
     def _enlist(self, transaction: TransactionalBatches, topic: TopicProduceData, data: PartitionProduceData) -> None:
@@ -232,7 +239,7 @@ class _Produce:
         self._merger = DuplicateMerger(_is_zstd_allowed(self._context))
         return self._merger
 
-    def append(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
+    def _append_merged(self, topic: TopicProduceData, data: PartitionProduceData) -> PartitionProduceResponse:
         """Append one partition's records and return its response."""
         result = self._append(topic, data)
         malformed = None if self._merger is None else self._merger.malformed_duplicate(topic, data)
@@ -243,13 +250,8 @@ class _Produce:
             return _request_error(data.index, self._refusal)
         return _append(topic, data, self._acks, self._context, self._unflushed, transaction=self.transaction)
 
-    def add(self, topic: TopicProduceData, partitions: list[PartitionProduceResponse]) -> None:
-        self._response.responses.append(
-            new_topic_produce_response(name=topic.name, topic_id=topic.topic_id, partition_responses=partitions)
-        )
-
     def run_in_steps(self, request: ProduceRequest) -> Steps[Settled]:
-        """Handle a large request, appending one partition per step."""
+        """Handle a large request."""
         for _, chunk in _chunks(request.topic_data):
             if not self.scan(chunk):
                 break
@@ -260,17 +262,38 @@ class _Produce:
             yield
         if self.transaction is not None:
             return (yield from self.run_transaction(merger.topics()))
-        return (yield from self._append_in_steps(merger.topics()))
+        return (yield from self.append_in_steps(merger.topics()))
 
-    def _append_in_steps(self, topics: list[TopicProduceData]) -> Steps[Settled]:
-        for topic in topics:
-            partitions: list[PartitionProduceResponse] = []
-            for data in topic.partition_data:
-                partitions.append(self.append(topic, data))
-                if self._context.is_long:
-                    yield
+    def append_within_slice(self, topics: list[TopicProduceData]) -> bool:
+        """Continue appending, and return whether all partitions are done.
+
+        A request's size says little about its cost, because batches are decompressed. So the clock decides.
+        """
+        broker = self._context.broker
+        time_slices, started_at = broker.time_slices, broker.clock.monotonic()
+        is_slow = False
+        while self._topic_index < len(topics):
+            topic, partitions = topics[self._topic_index], self._partitions
+            for index in range(len(partitions), len(topic.partition_data)):
+                data = topic.partition_data[index]
+                if not self._is_due and time_slices.is_spent() and (is_slow or _is_compressed(data)):
+                    return False
+                self._is_due = False
+                partitions.append(self._append_merged(topic, data))
+                is_slow = time_slices.charge(started_at)
             if partitions:
-                self.add(topic, partitions)
+                self._response.responses.append(
+                    new_topic_produce_response(name=topic.name, topic_id=topic.topic_id, partition_responses=partitions)
+                )
+            self._topic_index += 1
+            self._partitions = []
+        return True
+
+    def append_in_steps(self, topics: list[TopicProduceData]) -> Steps[Settled]:
+        has_paused = False
+        while not self.append_within_slice(topics):
+            yield None if has_paused else self._context.broker.time_slices.wait  # a first bare yield never pauses
+            self._is_due = has_paused = True
         return self.finish()
 
     def finish(self) -> Settled:
@@ -336,6 +359,11 @@ def _append(
 
 def _is_transactional(records: memoryview, context: RequestContext) -> bool:
     return is_well_formed(records, _is_zstd_allowed(context)) and has_transactional_batch(records)
+
+
+def _is_compressed(data: PartitionProduceData) -> bool:
+    records = cast("memoryview | None", data.records)
+    return records is not None and len(records) >= HEADER_BYTES and records[ATTRIBUTES_AT + 1] & CODEC_BITS != 0
 
 
 def _is_zstd_allowed(context: RequestContext) -> bool:
