@@ -4,6 +4,8 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from hashlib import md5
+from uuid import UUID
 
 import pytest
 
@@ -98,9 +100,70 @@ def test_config_fields_are_merged_and_applied(api):
     assert api.error("DELETE", "/config/t") == api.error("DELETE", "/mode/t") == 40401
 
 
-def test_data_contracts_are_refused_unless_empty(api):
+def test_rule_sets_are_refused_unless_empty(api):
     assert api.register("s", FIRST | {"metadata": None, "ruleSet": {"domainRules": None}, "references": None}) == 1
-    assert api.error("POST", "/subjects/s/versions", SECOND | {"metadata": {"tags": {"a": ["PII"]}}}) == 422
+    assert api.error("POST", "/subjects/s/versions", SECOND | {"ruleSet": {"domainRules": [{"name": "r"}]}}) == 422
+
+
+OWNED = {"tags": {"R.a": ["PII", "SECRET"]}, "properties": {"owner": "ann", "tier": "1"}, "sensitive": ["owner"]}
+
+
+def test_metadata_is_part_of_a_schemas_identity(api):
+    respelled = OWNED | {"tags": {"R.a": ["SECRET", "PII"]}, "properties": {"tier": 1, "owner": "ann"}}
+    assert [api.register("s", FIRST | {"metadata": each}) for each in (None, OWNED, respelled, {})] == [1, 2, 2, 1]
+    assert api.register("s", FIRST) == api.register("other", FIRST | {"metadata": OWNED}) == 2
+    plain, owned = api.get("/schemas/ids/1"), api.get("/subjects/s/versions/2")
+    assert ("metadata" in plain, owned["metadata"]) == (False, OWNED)
+    assert owned["guid"] == str(UUID(md5((owned["schema"] + "R.aPIISECRETowneranntier1owner").encode()).hexdigest()))
+    assert api.get(f"/schemas/guids/{owned['guid']}")["metadata"] == OWNED
+    assert api.error("POST", "/subjects/s", FIRST | {"metadata": {"sensitive": ["x"]}}) == 40403
+
+
+def test_metadata_is_inherited_replaced_and_searched(api):
+    api.register("s", FIRST | {"metadata": OWNED})
+    api.register("s", SECOND)
+    api.register("s", SECOND | {"metadata": {"properties": {"owner": "bob"}}})
+    api.register("s", SECOND | {"metadata": {}})
+    shown = [api.get(f"/subjects/s/versions/{number}").get("metadata") for number in (2, 3, 4)]
+    assert shown == [OWNED, {"properties": {"owner": "bob"}}, None]
+    assert api.get("/subjects/s/metadata?key=owner&value=ann&key=tier&value=1")["version"] == 2
+    assert api.error("GET", "/subjects/s/metadata?key=owner&value=eve") == 40403
+    assert api.error("GET", "/subjects/s/metadata?key=owner") == 400
+
+
+def test_a_schema_is_imported_with_its_metadata(api):
+    api.set_mode("s", "IMPORT")
+    for _ in range(2):
+        assert api.register("s", FIRST | {"id": 7, "version": 1, "metadata": OWNED}) == 7
+    assert api.register("s", FIRST | {"id": 8, "version": 2, "metadata": {"sensitive": ["x"]}}) == 8
+    assert api.error("POST", "/subjects/s/versions", FIRST | {"id": 7, "metadata": {"sensitive": ["x"]}}) == 42205
+    assert [each["metadata"] for each in api.get("/schemas")] == [OWNED, {"sensitive": ["x"]}]
+
+
+@pytest.mark.parametrize("metadata", ["a", {"tags": ["a"]}, {"tags": {"a": "b"}}, {"properties": {"a": {}}}, {"x": 1}])
+def test_malformed_metadata_is_refused(api, metadata):
+    assert api.error("POST", "/subjects/s/versions", FIRST | {"metadata": metadata}, saying="metadata") == 42201
+
+
+@pytest.mark.parametrize(
+    "schema",
+    [
+        json_schema("R", {"b": "integer", "a": "string"}),
+        {"schema": '{"type": "fixed", "name": "F", "size": 1, "z": 1, "a": 2}'},
+        protobuf("p", "int32 b = 2; int32 a = 1;"),
+    ],
+)
+def test_a_normalized_schema_is_found_as_written(api, schema):
+    stored = api.ok("POST", "/subjects/s/versions?normalize=true", schema)
+    assert api.ok("POST", "/subjects/other/versions", schema)["schema"] != stored["schema"]
+    assert api.ok("POST", "/subjects/s", schema) == stored
+
+
+def test_a_descriptor_gets_a_descriptor_in_response(api):
+    api.register("text", protobuf("p", "int32 a = 1;"))
+    sent = {"schemaType": "PROTOBUF", "schema": api.get("/schemas/ids/1?format=serialized")["schema"]}
+    assert api.ok("POST", "/subjects/s/versions", sent)["schema"] == sent["schema"]
+    assert api.ok("POST", "/subjects/s", sent)["schema"] == sent["schema"]
 
 
 def test_both_deletions_of_a_subject(api):

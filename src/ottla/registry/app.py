@@ -77,6 +77,7 @@ ROUTES: Final[Mapping[str, Mapping[str, Handler]]] = {
     "/schemas/guids/{guid}/ids": {"GET": schemas.list_ids},
     "/subjects": {"GET": subjects.list_subjects},
     "/subjects/{subject}": {"POST": subjects.look_up, "DELETE": subjects.delete_subject},
+    "/subjects/{subject}/metadata": {"GET": subjects.latest_with_metadata},
     "/subjects/{subject}/versions": {"GET": subjects.list_versions, "POST": subjects.register},
     "/subjects/{subject}/versions/{version}": {"GET": subjects.get_version, "DELETE": subjects.delete_version},
     "/subjects/{subject}/versions/{version}/schema": {"GET": subjects.get_text},

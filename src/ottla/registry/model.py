@@ -8,12 +8,12 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from ottla.registry import names
-from ottla.schemas.model import Reference
+from ottla.schemas.model import Reference, SchemaType
 
 MAX_NUMBER: Final = 2**31 - 1
 """The highest id and version, which clients hold in 32 bits."""
 CONTRACT_FIELDS: Final = ("metadata", "ruleSet")
-"""Confluent's data contracts. They are kept where a topic has them, but cannot be set."""
+"""Confluent's data contracts. A rule set is kept where a topic has it, but cannot be set."""
 
 Json = dict[str, Any]
 
@@ -33,6 +33,11 @@ class Content(NamedTuple):
     type: str
     text: str
     references: tuple[Reference, ...] = ()
+
+    @property
+    def is_descriptor(self) -> bool:
+        """Whether a client sent a Protobuf schema as a descriptor in base64."""
+        return self.type == SchemaType.PROTOBUF and ";" not in self.text and "{" not in self.text
 
 
 @dataclass(frozen=True, slots=True, eq=False)

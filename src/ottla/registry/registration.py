@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ottla.registry import names
+from ottla.registry import metadata, names
 from ottla.registry.analysis import Analyst
 from ottla.registry.errors import ApiError, Code
-from ottla.registry.model import MAX_NUMBER, Content, Json, Mode, Version
+from ottla.registry.model import CONTRACT_FIELDS, MAX_NUMBER, Content, Json, Mode, Version
 from ottla.registry.policies import NORMALIZE, check_writable, config_of, level_of, mode_of
 from ottla.registry.sources import Sources, pin_references
 from ottla.registry.storage import records
@@ -30,17 +31,22 @@ MAX_REPRINTED: Final = 100
 
 
 class Proposal(NamedTuple):
-    """A schema that a client sent for a subject, with the id and version that it asks for, if any."""
+    """A schema that a client sent for a subject, with the id, version and metadata that it asks for, if any."""
 
     subject: str
     content: Content
     normalize: bool = False
     id: int | None = None
     number: int | None = None
+    metadata: Json | None = None
 
     @property
     def context(self) -> str:
         return names.split(self.subject)[0]
+
+    def accepts(self, version: Version) -> bool:
+        """Serializers send no metadata, and must find their schema whatever metadata it was given."""
+        return self.metadata is None or self.metadata == metadata.of(version)
 
 
 class _Draft(NamedTuple):
@@ -67,9 +73,14 @@ class Registrar:
         self._analyst = analyst
 
     async def find(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | None:
-        """Return the subject's newest version that has this schema."""
+        """Return the subject's newest version that has this schema, or else its normal form."""
         found = await self._find_or_draft(state, proposal, deleted=deleted)
-        return found if isinstance(found, Version) else None
+        if isinstance(found, Version):
+            return found
+        if _normalizes(state, proposal):
+            return None
+        normal = await self._draft(state, proposal._replace(normalize=True))
+        return _with_content(state, proposal, normal.content, deleted=deleted)
 
     async def check(self, state: State, proposal: Proposal, earlier: Sequence[Version]) -> list[str]:
         """Return why a schema may not follow these versions."""
@@ -102,9 +113,8 @@ class Registrar:
 
     async def _imported(self, state: State, proposal: Proposal) -> Content:
         """Keep the text, because its GUID depends on it. A Protobuf descriptor in base64 is no text."""
-        printed, text = (await self._draft(state, proposal, registered=True)).content, proposal.content.text
-        is_descriptor = printed.type == SchemaType.PROTOBUF and not {";", "{"} & set(text)
-        return printed if proposal.normalize or is_descriptor else printed._replace(text=text)
+        printed, sent = (await self._draft(state, proposal, registered=True)).content, proposal.content
+        return printed if proposal.normalize or sent.is_descriptor else printed._replace(text=sent.text)
 
     async def _draft(self, state: State, proposal: Proposal, *, registered: bool = False) -> _Draft:
         content = pin_references(state, proposal.context, proposal.content, deleted=True)
@@ -117,7 +127,7 @@ class Registrar:
         return _Draft(Content(content.type, text, tuple(references)), parsed)
 
     async def _find_or_draft(self, state: State, proposal: Proposal, *, deleted: bool) -> Version | _Draft:
-        if found := _with_content(state, proposal.subject, proposal.content, deleted=deleted):
+        if found := _with_content(state, proposal, proposal.content, deleted=deleted):
             return found
         try:
             draft = await self._draft(state, proposal)
@@ -139,13 +149,14 @@ class Registrar:
 
     async def _find_draft(self, state: State, proposal: Proposal, draft: _Draft, *, deleted: bool) -> Version | None:
         subject, normalize = proposal.subject, _normalizes(state, proposal)
-        if found := _with_content(state, subject, draft.content, deleted=deleted):
+        if found := _with_content(state, proposal, draft.content, deleted=deleted):
             return found
         # Another registry, or this one without normalisation, may have stored the same schema in other words.
         similar = [
             version
             for version in islice(state.newest_first(subject, deleted=deleted), MAX_REPRINTED)
             if version.content.type == draft.content.type
+            and proposal.accepts(version)
             and set(version.content.references) == set(draft.content.references)
         ]
         await self._analyst.print_stored(state, similar, normalize=normalize)
@@ -156,8 +167,9 @@ def _normalizes(state: State, proposal: Proposal) -> bool:
     return proposal.normalize or config_of(state, proposal.subject).get(NORMALIZE) is True
 
 
-def _with_content(state: State, subject: str, content: Content, *, deleted: bool = False) -> Version | None:
-    versions = (one for one in state.by_subject_and_content[subject, content] if deleted or not one.is_deleted)
+def _with_content(state: State, proposal: Proposal, content: Content, *, deleted: bool = False) -> Version | None:
+    stored = state.by_subject_and_content[proposal.subject, content]
+    versions = (one for one in stored if (deleted or not one.is_deleted) and proposal.accepts(one))
     return max(versions, key=lambda version: version.number, default=None)
 
 
@@ -184,10 +196,11 @@ def _decide(proposal: Proposal, content: Content, basis: _Basis, state: State) -
     if _basis(state, proposal) != basis:
         return None, []
     is_import = proposal.id is not None
-    existing = _with_content(state, proposal.subject, content)
+    existing = _with_content(state, proposal, content)
     if is_import and proposal.number is not None:
         existing = state.version(proposal.subject, proposal.number)
-    if existing and not existing.is_deleted and existing.content == content and proposal.id in (None, existing.id):
+    is_same = existing and existing.content == content and proposal.accepts(existing)
+    if existing and is_same and not existing.is_deleted and proposal.id in (None, existing.id):
         return existing, []
     pin_references(state, proposal.context, content, deleted=is_import)
     version = _new_version(state, proposal, content)
@@ -199,10 +212,12 @@ def _new_version(state: State, proposal: Proposal, content: Content) -> Version:
     subject, context = proposal.subject, proposal.context
     number = _choose_number(state, proposal)
     if proposal.id is not None:
-        guid = guid_of(content.text, content.references)
-        same = _check_id(state, context, proposal.id, content, guid)
-        return Version(subject, number, proposal.id, same.guid if same else guid, content, others=_contract(same))
-    contract = _contract(state.latest(subject))  # dropping it would switch off rules that clients apply
+        contract = _contract(None, proposal)
+        guid = _guid(content, contract)
+        if same := _check_id(state, proposal, proposal.id, content, guid):
+            guid, contract = same.guid, same.contract
+        return Version(subject, number, proposal.id, guid, content, others=contract)
+    contract = _contract(state.latest(subject), proposal)
     for same in state.by_content[context, content]:
         served = state.by_id.last((context, same.id))
         if same.contract == contract and served is not None and served.content == content:
@@ -210,12 +225,22 @@ def _new_version(state: State, proposal: Proposal, content: Content) -> Version:
     schema_id = state.highest_ids.get(context, 0) + 1
     if schema_id > MAX_NUMBER:
         raise ApiError(Code.NOT_PERMITTED, f"Context {context!r} has used the highest id; use another context")
-    guid = guid_of(content.text + (json.dumps(contract) if contract else ""), content.references)
-    return Version(subject, number, schema_id, guid, content, others=contract)
+    return Version(subject, number, schema_id, _guid(content, contract), content, others=contract)
 
 
-def _contract(version: Version | None) -> Json:
-    return {} if version is None else version.contract
+def _contract(previous: Version | None, proposal: Proposal) -> Json:
+    """What a proposal does not replace is inherited: dropping it would switch off rules that clients apply."""
+    contract = {} if previous is None else previous.contract
+    if proposal.metadata is not None:
+        contract["metadata"] = proposal.metadata
+    return {name: contract[name] for name in CONTRACT_FIELDS if contract.get(name)}
+
+
+def _guid(content: Content, contract: Json) -> str:
+    if contract.keys() <= {"metadata"}:
+        with suppress(ValueError):
+            return guid_of(content.text, content.references, metadata.hashed_text(contract.get("metadata")))
+    return guid_of(content.text + json.dumps(contract), content.references)
 
 
 def _choose_number(state: State, proposal: Proposal) -> int:
@@ -232,10 +257,13 @@ def _choose_number(state: State, proposal: Proposal) -> int:
     return number
 
 
-def _check_id(state: State, context: str, schema_id: int, content: Content, guid: str) -> Version | None:
+def _check_id(state: State, proposal: Proposal, schema_id: int, content: Content, guid: str) -> Version | None:
     """Raise unless an id is new or means this schema. Returns a version that has it."""
-    same = state.by_id.last((context, schema_id))
-    is_same = state.retired_ids.get((context, schema_id), guid) == guid if same is None else same.content == content
+    key = proposal.context, schema_id
+    if (same := state.by_id.last(key)) is None:
+        is_same = state.retired_ids.get(key, guid) in (guid, guid_of(content.text, content.references))
+    else:
+        is_same = same.content == content and proposal.accepts(same)
     if not is_same:
         raise ApiError(Code.NOT_PERMITTED, f"The id {schema_id} was given to another schema, which records may name")
     return same

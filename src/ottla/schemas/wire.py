@@ -28,12 +28,13 @@ class Framed:
     guid: str | None = None
 
 
-def guid_of(text: str, references: Iterable[Reference] = ()) -> str:
-    """Return the GUID of a stored schema text."""
+def guid_of(text: str, references: Iterable[Reference] = (), metadata: str = "") -> str:
+    """Return the GUID of a stored schema text. `metadata` is all the text in the schema's metadata."""
     digest = hashlib.md5(text.encode(errors="replace"), usedforsecurity=False)
     for reference in references:
         digest.update((reference.name + reference.subject).encode(errors="replace"))
         digest.update(reference.version.to_bytes(4, signed=True))
+    digest.update(metadata.encode(errors="replace"))
     return str(UUID(bytes=digest.digest()))
 
 

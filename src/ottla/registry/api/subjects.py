@@ -6,19 +6,19 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation
-from ottla.registry import deletion, names
+from ottla.registry import deletion, metadata, names
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
 from ottla.registry.api.views import Text, show
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.lookup import find_version, latest_version, subject_of_reference
-from ottla.registry.model import CONTRACT_FIELDS, Content, Json, Version
+from ottla.registry.model import Content, Json, Version
 from ottla.registry.registration import Proposal
 from ottla.registry.storage.records import decode_references, field
 from ottla.registry.storage.state import State
 from ottla.schemas.limits import MAX_REFERENCES
 from ottla.schemas.model import InvalidSchema, SchemaType
 
-_UNSUPPORTED: Final = (*CONTRACT_FIELDS, "schemaTagsToAdd", "schemaTagsToRemove")
+_UNSUPPORTED: Final = ("ruleSet", "schemaTagsToAdd", "schemaTagsToRemove")
 
 
 async def list_subjects(call: Call) -> list[str]:
@@ -45,6 +45,20 @@ async def get_version(call: Call) -> Json:
     return await show(call, *await _find(call, deleted=call.flag("deleted")))
 
 
+async def latest_with_metadata(call: Call) -> Json:
+    """Find the newest version whose metadata has each property that a `key` and a `value` give."""
+    state, deleted = await call.read_subject(), call.flag("deleted")
+    keys, values = (call.request.query_params.getlist(name) for name in ("key", "value"))
+    if len(keys) != len(values):
+        raise ApiError(Code.BAD_REQUEST, f"Each key needs a value, but there are {len(keys)} and {len(values)}")
+    latest_version(state, call.subject, deleted=deleted)
+    for version in state.newest_first(call.subject, deleted=deleted):
+        properties = metadata.of(version).get("properties", {})
+        if all(properties.get(key) == value for key, value in zip(keys, values, strict=True)):
+            return await show(call, state, version)
+    raise ApiError(Code.NO_SCHEMA, f"No version of subject {call.subject!r} has that metadata")
+
+
 async def get_text(call: Call) -> Text:
     return Text((await get_version(call))["schema"])
 
@@ -67,7 +81,7 @@ async def register(call: Call) -> Json:
     if proposal.id is not None:  # all subjects of a context share its ids
         await call.caller.require(Operation.WRITE, names.join(proposal.context))
     version = await call.registrar.register(proposal)
-    return await show(call, call.store.state, version)
+    return await show(call, call.store.state, version, proposal.content)
 
 
 async def look_up(call: Call) -> Json:
@@ -76,7 +90,7 @@ async def look_up(call: Call) -> Json:
     latest_version(state, call.subject, deleted=deleted)
     if (found := await call.registrar.find(state, proposal, deleted=deleted)) is None:
         raise ApiError(Code.NO_SCHEMA, f"Schema not found in subject {call.subject!r}")
-    return await show(call, state, found)
+    return await show(call, state, found, proposal.content)
 
 
 async def check_subject(call: Call) -> Json:
@@ -121,7 +135,8 @@ async def _read_proposal(call: Call) -> Proposal:
         if any(len(one.name) + len(one.subject) > 2 * names.MAX_NAME_LENGTH for one in content.references):
             raise InvalidSchema(f"a reference's name or subject has more than {names.MAX_NAME_LENGTH} characters")
         schema_id, number = (max(field(body, name, int, 0), 0) or None for name in ("id", "version"))
-    proposal = Proposal(call.subject, content, call.flag("normalize"), schema_id, number)
+        given = None if body.get("metadata") is None else metadata.normalized(body["metadata"])
+    proposal = Proposal(call.subject, content, call.flag("normalize"), schema_id, number, given)
     targets = (names.qualify(reference.subject, proposal.context) for reference in content.references)
     await call.caller.require(Operation.DESCRIBE, *targets)
     return proposal

@@ -6,7 +6,7 @@ from dataclasses import asdict
 
 from ottla.registry.api.call import Call
 from ottla.registry.errors import ApiError, Code
-from ottla.registry.model import Json, Version
+from ottla.registry.model import Content, Json, Version
 from ottla.registry.storage.state import State
 from ottla.schemas.model import SchemaType
 
@@ -30,9 +30,12 @@ def describe(version: Version, text: str | None = None) -> Json:
     }
 
 
-async def show(call: Call, state: State, version: Version) -> Json:
-    """Describe a version in the format that the request asks for."""
-    wanted, content = call.query("format"), version.content
+async def show(call: Call, state: State, version: Version, sent: Content | None = None) -> Json:
+    """Describe a version in the format that the request asks for, or else in which it was `sent`.
+
+    A client may cache the response in place of what it sent, and expect a descriptor there.
+    """
+    wanted, content = call.query("format", "serialized" if sent and sent.is_descriptor else None), version.content
     if wanted == "resolved" and content.type == SchemaType.AVRO and content.references:
         raise ApiError(Code.UNPROCESSABLE, "This registry does not support format=resolved; read each reference")
     is_serialized = wanted == "serialized" and content.type == SchemaType.PROTOBUF
