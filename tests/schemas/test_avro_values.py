@@ -9,6 +9,7 @@ from uuid import UUID
 import fastavro
 import pytest
 
+from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidValue
 from tests.schemas.builders import array, avro, record
 
@@ -17,6 +18,11 @@ def logical(kind, name, **more):
     return {"type": kind, "logicalType": name, **more}
 
 
+def mapping(values):
+    return {"type": "map", "values": values}
+
+
+EVENT = [record("Created", id="long"), record("Deleted", id="long")]
 PRICE = logical("bytes", "decimal", precision=5, scale=2)
 MOMENT = logical("long", "timestamp-millis")
 SIZE = {"type": "enum", "name": "Size", "symbols": ["S", "L"]}
@@ -53,6 +59,7 @@ VALUES = [
 
 @pytest.mark.parametrize(("document", "value", "readable"), VALUES)
 def test_values_are_encoded_as_another_library_does(document, value, readable):
+    document, value, readable = record(a=document), {"a": value}, {"a": readable}
     expected = io.BytesIO()
     fastavro.schemaless_writer(expected, document, value)
     schema, payload = avro(document), expected.getvalue()
@@ -123,13 +130,48 @@ def test_a_uuid_may_be_fixed():
         (["float", "double"], [0, 0.0], b"\x02" + bytes(8)),
         (["bytes", "string"], ["a"], b"\x02\x02a"),
         ([record("A", a="int"), record("B", b="int")], [{"b": 1}], b"\x02\x02"),
-        (PRICE, ["1.5", "1.500", 1.5, Decimal("1.5"), "\0\x96"], b"\x04\0\x96"),
+        (PRICE, ["1.5", "1.500", 1.5, Decimal("1.5"), "\0\x96"], b"\0\x96"),
         (MOMENT, [1, "1970-01-01T01:00:00.001+01:00"], b"\x02"),
         (record(a=("int", 1), b=["null", "int"], c=(PRICE, "1")), [{}], b"\x02\0\x021"),
     ],
 )
 def test_json_may_be_plain_or_in_avros_encoding(document, spellings, payload):
     assert [avro(document).encode(each, from_json=True) for each in spellings] == [payload] * len(spellings)
+
+
+@pytest.mark.parametrize(
+    ("document", "payload", "readable"),
+    [
+        (EVENT, b"\0\x0e", {"Created": {"id": 7}}),
+        (EVENT, b"\2\x0e", {"Deleted": {"id": 7}}),
+        ([record("A", a="int"), record("B", b="int")], b"\2\2", {"b": 1}),
+        ([record("A", a="int"), record("B", a="int", b=("int", 0))], b"\0\2", {"a": 1}),
+        (["null", "string", "long"], b"\4\2", 1),
+        (["int", "long"], b"\2\2", {"long": 1}),
+        (["int", "long"], b"\2\x80\x80\x80\x80\x10", 2**31),
+        (["string", PRICE], b"\2\2\1", {"bytes": "0.01"}),
+        (["int", "long", mapping("long")], b"\4\2\x08long\2\0", {"map": {"long": 1}}),
+    ],
+)
+def test_a_branch_is_named_only_where_the_plain_value_would_not_select_it(document, payload, readable):
+    assert avro(document).decode(payload, as_json=True) == readable
+    assert avro(document).encode(readable, from_json=True) == payload
+
+
+def test_a_decoded_python_record_is_a_dict_that_keeps_its_branch():
+    schema = avro(EVENT)
+    assert (deleted := schema.decode(b"\2\x0e")) == {"id": 7}
+    assert (schema.encode(deleted), schema.encode({"id": 7})) == (b"\2\x0e", b"\0\x0e")
+
+
+def test_a_default_belongs_to_the_first_branch_that_holds_it():
+    assert avro(record(a=(["bytes", "string"], "x"))).encode({}) == b"\0\2x"
+
+
+def test_an_error_carries_its_path():
+    with pytest.raises(InvalidValue) as raised:
+        avro(record(a=array(record("S", b="int")))).encode({"a": [{"b": "x"}]})
+    assert (raised.value.path, raised.value.problem) == (("a", 0, "b"), "expected int, got 'x'")
 
 
 def test_a_tuple_names_the_branch_of_a_python_value():
@@ -159,6 +201,26 @@ def test_a_tuple_names_the_branch_of_a_python_value():
         (PRICE, "NaN", "finite"),
         (MOMENT, "2024-01-02 03:04", "needs a time zone"),
         (logical("int", "date"), "01/02/2024", "ISO 8601"),
+        *(
+            (PRICE, text, "expected a decimal number")
+            for text in ("£19.90", "½", "£", "1_0", "1\0", "\x80 5", "\1" * 4)
+        ),
+        (logical("fixed", "uuid", size=16) | {"name": "U"}, ID[:16], "expected a UUID"),
+        (MOMENT, 1772619300, "is in 1970"),
+        (MOMENT, 20260304, "is in 1970"),
+        (logical("long", "timestamp-micros"), 1772619300000, "is in 1970"),
+        (MOMENT, "2024-01-02T03:04:05.0061Z", "keeps 3 decimals"),
+        (logical("long", "time-micros"), "03:04:05.0000001", "keeps 6 decimals"),
+        (logical("int", "time-millis"), "1230", "ISO 8601"),
+        (logical("long", "local-timestamp-millis"), "1701011200000", "ISO 8601"),
+        (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "has a time zone"),
+        ("long", load_value("1.00000000000000001"), "expected long"),
+        (EVENT, {"id": 7}, 'a: the value could be Created or Deleted; name the branch, as in {"Created"'),
+        ([record("A", x=EVENT), mapping(mapping("long"))], {"x": {"id": 7}}, "a.x: the value could be Created or"),
+        ([record("B", id="long", note=("int", 0)), record("A", id="long")], {"id": 7}, "could be B or A"),
+        ([SIZE, SIZE | {"name": "Cup"}], "S", "could be Size or Cup"),
+        (["string", mapping("string")], {"string": "a"}, "could be map or string"),
+        ([record("a.P"), record("b.P")], {"P": {}}, "could be a.P or b.P"),
     ],
 )
 def test_a_value_that_does_not_fit_names_the_field(field, value, message):

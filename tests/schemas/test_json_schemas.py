@@ -6,6 +6,7 @@ from decimal import Decimal
 
 import pytest
 
+from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidSchema, InvalidValue, SchemaType, Source
 from ottla.schemas.parsing import parse
 from tests.schemas.builders import json_schema, source
@@ -134,7 +135,7 @@ def test_a_dynamic_ref_prefers_the_main_schema():
         ({"code": "aa"}, "cannot be validated: RE2 cannot match the pattern"),
         ({"lines": float("nan")}, "cannot be written as JSON"),
         ({"lines": b"x"}, "b'x' has no exact JSON form"),
-        ({"lines": Decimal("0.12345678901234567890")}, "no exact JSON form"),
+        ({"lines": Decimal("NaN")}, "no exact JSON form"),
     ],
 )
 def test_a_value_that_does_not_fit_names_the_cause(value, message):
@@ -182,3 +183,12 @@ def test_many_strings_may_match_a_pattern_that_limits_their_length():
 def test_an_unsupported_pattern_is_reported_with_the_reason():
     with pytest.raises(InvalidValue, match="invalid repetition size"):
         json_schema({"pattern": "^.{1,2000}$"}).encode("a")
+
+
+@pytest.mark.parametrize(
+    "document", [{"maximum": 1}, {"type": "integer"}, {"const": 1}, {"multipleOf": 0.5}, {"enum": [1.0, 2]}]
+)
+def test_a_long_number_is_validated_and_written_with_all_its_digits(document):
+    assert json_schema(document).encode(load_value("1.000000000000000000")) == b"1.000000000000000000"
+    with pytest.raises(InvalidValue):
+        json_schema(document).encode(load_value("1.000000000000000001"))

@@ -121,7 +121,7 @@ HUGE = b"\xfe" + b"\xff" * 7 + b"\x7f"
 @pytest.mark.parametrize(
     ("document", "payload", "message"),
     [
-        ("bytes", HUGE, "truncated"),
+        (record(a="bytes"), HUGE, "truncated"),
         ({"type": "fixed", "name": "F", "size": 2**31 - 1}, b"x", "truncated"),
         (array("null"), HUGE + b"\0", "too many values"),
         (array(record()), HUGE + b"\0", "too many values"),

@@ -18,6 +18,9 @@ from ottla.schemas.model import InvalidSchema, InvalidValue
 # Unterminated strings and comments match too, so that no text is scanned twice.
 _STRING_OR_COMMENT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 _ESCAPE_OR_SURROGATE: Final = re.compile(r"\\u00..|\\.|[\ud800-\udfff]")
+_NUMERAL: Final = re.compile(
+    r"\s*+[+-]?((\d++\.?\d*+|\.\d++)(e[+-]?\d++)?|nan|inf|infinity)\s*+", re.ASCII | re.IGNORECASE
+)
 _SHOWN_LENGTH: Final = 60
 _MAX_DIGITS: Final = 4300  # Python's own limit for integers
 
@@ -55,6 +58,11 @@ def exact(number: float | Decimal) -> Decimal:
     if isinstance(number, float):
         return Decimal(number.text if isinstance(number, Number) else float.__repr__(number))
     return Decimal(number)
+
+
+def is_numeral(text: str) -> bool:
+    """Return whether text spells a number. Python's own conversions also take `1_0`, and digits of any script."""
+    return _NUMERAL.fullmatch(text) is not None
 
 
 def bounded_number(text: str) -> Number:
@@ -148,18 +156,27 @@ def is_deeper(document: Any, limit: int) -> bool:
     return bool(level)
 
 
-def compact(document: Any, number: Callable[[Number], str] = attrgetter("text"), *, sort_keys: bool = False) -> str:
-    """Print what this module reads, without white space. `number` prints a `Number`."""
+def compact(
+    document: Any,
+    number: Callable[[Number], str] = attrgetter("text"),
+    other: Callable[[Any], str] = json.dumps,
+    *,
+    sort_keys: bool = False,
+) -> str:
+    """Print without white space. `number` prints a `Number`, and `other` what is no string, object or array."""
+
+    def name_of(key: Any) -> str:
+        return encode_basestring(key if isinstance(key, str) else json.dumps(key))
 
     def text_of(node: Any) -> str:
         if isinstance(node, str):
             return encode_basestring(node)
         if isinstance(node, dict):
             pairs = node.pairs if isinstance(node, Repeating) else sorted(node.items()) if sort_keys else node.items()
-            return "{" + ",".join([f"{encode_basestring(key)}:{text_of(item)}" for key, item in pairs]) + "}"
-        if isinstance(node, list):
+            return "{" + ",".join([f"{name_of(key)}:{text_of(item)}" for key, item in pairs]) + "}"
+        if isinstance(node, list | tuple):
             return "[" + ",".join(map(text_of, node)) + "]"
-        return number(node) if isinstance(node, Number) else json.dumps(node)
+        return repr(node) if type(node) is int else number(node) if isinstance(node, Number) else other(node)
 
     return text_of(document)
 

@@ -15,7 +15,7 @@ class Mismatch(Exception):
 
     def inside(self, step: str | int | None) -> Mismatch:
         """Return this error as seen from the enclosing value, if there is one."""
-        return self if step is None else Mismatch(self.problem, (step, *self.path))
+        return self if step is None else type(self)(self.problem, (step, *self.path))
 
     def public(self, root: str | None = None) -> InvalidValue:
         """Return the error for callers. Its message names the place, starting at `root` if that is given."""

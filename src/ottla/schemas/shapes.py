@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from enum import Flag, auto
 from typing import Any, Final
 
-from ottla.schemas.json_text import load
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType, Source
 
 
@@ -25,6 +24,9 @@ class Kind(Flag):
     SYMBOL = auto()
     """A string that cannot be empty or padded, such as a date or the member of an enum."""
     STRUCTURE = auto()
+    MILLISECONDS = auto()
+    """An Avro timestamp, which a cell may also give as the stored number."""
+    MICROSECONDS = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +39,7 @@ class Shape:
         name: The record's full name, or a JSON schema's title.
         fields: The record's declared fields.
         is_open: Whether it may have further fields.
+        branches: The names by which JSON may select a branch of an Avro union, if it has several besides null.
     """
 
     kinds: Kind
@@ -44,6 +47,7 @@ class Shape:
     name: str | None = None
     fields: Mapping[str, Shape] = field(default_factory=dict)
     is_open: bool = False
+    branches: frozenset[str] = frozenset()
 
 
 _AVRO_KINDS: Final = {
@@ -52,7 +56,9 @@ _AVRO_KINDS: Final = {
     **dict.fromkeys(("int", "long"), Kind.INTEGER),
     **dict.fromkeys(("float", "double"), Kind.NUMBER),
     **dict.fromkeys(("string", "bytes", "fixed"), Kind.TEXT),
-    **dict.fromkeys(("enum", "date", "uuid"), Kind.SYMBOL),
+    **dict.fromkeys(("enum", "date", "time-millis", "time-micros", "uuid"), Kind.SYMBOL),
+    **dict.fromkeys(("timestamp-millis", "local-timestamp-millis"), Kind.SYMBOL | Kind.MILLISECONDS),
+    **dict.fromkeys(("timestamp-micros", "local-timestamp-micros"), Kind.SYMBOL | Kind.MICROSECONDS),
     **dict.fromkeys(("record", "error", "array", "map"), Kind.STRUCTURE),
     "decimal": Kind.DECIMAL,
 }
@@ -78,20 +84,20 @@ _PROTOBUF_KINDS: Final = {
 
 def shape_of(source: Source, parsed: ParsedSchema, message: str | None = None) -> Shape:
     """Return a schema's outline. `message` selects a Protobuf message; `InvalidValue` is raised if there is none."""
-    if source.type is SchemaType.JSON:
-        return _json_shape(source)
     schema: Any = parsed
+    if source.type is SchemaType.JSON:
+        return _json_shape(schema.root, schema.title)
     return _avro_shape(schema.root) if source.type is SchemaType.AVRO else _protobuf_shape(schema.serialized(), message)
 
 
 def _avro_shape(root: Any) -> Shape:
     records = [branch for branch in _branches(root) if branch.type in ("record", "error")]
     fields = {
-        each.name: Shape(_avro_kinds(each.type), each.has_default)
+        each.name: Shape(_avro_kinds(each.type), each.has_default, branches=_branch_names(each.type))
         for each in (records[0].fields if len(records) == 1 else ())
     }
     name = root.fullname if "name" in root.props else None
-    return Shape(_avro_kinds(root), name=name, fields=fields, is_open=len(records) != 1)
+    return Shape(_avro_kinds(root), name=name, fields=fields, is_open=len(records) != 1, branches=_branch_names(root))
 
 
 def _branches(type_: Any) -> list[Any]:
@@ -101,8 +107,13 @@ def _branches(type_: Any) -> list[Any]:
 def _avro_kinds(type_: Any) -> Kind:
     from ottla.schemas.avro.logical import logical_type  # CSV input uses this module without the extra
 
-    time = Kind.SYMBOL | Kind.INTEGER
-    return _union(_AVRO_KINDS.get(logical_type(branch) or branch.type, time) for branch in _branches(type_))
+    return _union(_AVRO_KINDS[logical_type(branch) or branch.type] for branch in _branches(type_))
+
+
+def _branch_names(type_: Any) -> frozenset[str]:
+    branches = [branch for branch in _branches(type_) if branch.type != "null"]
+    names = (getattr(branch, name, branch.type) for branch in branches for name in ("fullname", "name"))
+    return frozenset(names if len(branches) > 1 else ())
 
 
 def _union(kinds: Iterable[Kind]) -> Kind:
@@ -112,57 +123,37 @@ def _union(kinds: Iterable[Kind]) -> Kind:
     return combined
 
 
-def _json_shape(source: Source) -> Shape:
-    documents: dict[int, Any] = {}
-
-    def document(of: Source) -> Any:
-        if id(of) not in documents:
-            documents[id(of)] = load(of.text, comments=True)
-        return documents[id(of)]
-
-    def parts(node: Any, within: Source) -> Iterator[tuple[dict[str, Any], Source]]:
-        """Yield a subschema and those that it combines or refers to."""
-        pending, seen = [(node, within)], set()
-        while pending:
-            node, within = pending.pop()
-            if isinstance(node, dict) and id(node) not in seen:
-                seen.add(id(node))
-                yield node, within
-                for keyword in ("allOf", "anyOf", "oneOf"):
-                    pending += [(each, within) for each in _listed(node.get(keyword))]
-                name, _, pointer = str(node.get("$ref", "?")).partition("#")
-                if target := dict(within.references).get(name) if name else within:
-                    pending.append((_pointed(document(target), pointer), target))
-
-    def kinds(node: Any, within: Source) -> Kind:
-        return _union(_JSON_KINDS.get(name, Kind(0)) for part, _ in parts(node, within) for name in _json_types(part))
-
-    root = document(source)
-    found = list(parts(root, source))
-    required = {name for part, _ in found for name in _listed(part.get("required")) if isinstance(name, str)}
+def _json_shape(root: Any, title: str | None) -> Shape:
+    found = list(_json_parts(root))
+    required = {name for part in found for name in part.get("required", ())}
     fields: dict[str, Shape] = {}
-    for part, within in found:
-        for name, node in part["properties"].items() if isinstance(part.get("properties"), dict) else ():
+    for part in found:
+        for name, node in part.get("properties", {}).items():
             earlier = fields[name].kinds if name in fields else Kind(0)
-            fields[name] = Shape(earlier | kinds(node, within), name not in required)
-    title = root.get("title") if isinstance(root, dict) else None
-    return Shape(kinds(root, source), name=title if isinstance(title, str) else None, fields=fields, is_open=True)
+            fields[name] = Shape(earlier | _json_kinds(node), name not in required)
+    return Shape(_json_kinds(root), name=title, fields=fields, is_open=True)
 
 
-def _listed(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [] if value is None else [value]
+def _json_parts(node: Any) -> Iterator[dict[str, Any]]:
+    """Yield a node of the linker's graph and those that it combines, which include the target of a `$ref`."""
+    pending, seen = [node], set()
+    while pending:
+        node = pending.pop()
+        if isinstance(node, dict) and id(node) not in seen:
+            seen.add(id(node))
+            yield node
+            for keyword in ("allOf", "anyOf", "oneOf"):
+                pending += node.get(keyword, ())
+
+
+def _json_kinds(node: Any) -> Kind:
+    return _union(_JSON_KINDS[name] for part in _json_parts(node) for name in _json_types(part))
 
 
 def _json_types(node: dict[str, Any]) -> Iterator[str]:
-    yield from map(str, _listed(node.get("type")))
-    for constant in [*_listed(node.get("enum")), *([node["const"]] if "const" in node else [])]:
+    yield from node.get("type", ())
+    for constant in node.get("enum", {}).values():
         yield next((name for kind, name in _CONSTANT_KINDS if isinstance(constant, kind)), "object")
-
-
-def _pointed(node: Any, pointer: str) -> Any:
-    for step in pointer.split("/")[1:] if pointer.startswith("/") or not pointer else [None]:
-        node = node.get(step.replace("~1", "/").replace("~0", "~")) if step and isinstance(node, dict) else None
-    return node
 
 
 def _protobuf_shape(serialized: str, message: str | None) -> Shape:

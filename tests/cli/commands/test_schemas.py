@@ -10,6 +10,7 @@ import pytest
 from ottla.cli.common import schema_registry
 from ottla.cli.common.schema_registry import read_schema
 from ottla.client import sync
+from ottla.client.registry import RegistryClient, RegistryDeserializer
 from ottla.schemas import extra
 from tests.cli.harness import Ottla
 from tests.support.ports import find_free_port
@@ -253,3 +254,110 @@ def test_decoded_json_keeps_its_digits(ottla, ottla_broker):
     shown = r'{"price":1234567890123456.789,"name":"ü, \"a\" \ud800"}'
     assert ottla("consume t -u end --decode").out == shown + "\n"
     assert f'"value":{shown},' in ottla("consume t -u end --decode --json").out
+
+
+def replay(ottla, words):
+    return ottla(f"produce {words} -i json -q", ottla("consume t -u end --decode --json").out)
+
+
+def test_a_replay_keeps_each_records_version_unless_one_is_selected(ottla, ottla_broker):
+    for file in ("order.avsc", "order2.avsc"):
+        ottla(f"produce t -i csv --key-field name --key-schema text.avsc --schema {file}", CSV)
+    ottla("schemas delete t-value 1")
+    for words in ("t --encode", "copy --encode", "copy", "new --subject t-value:latest"):
+        assert replay(ottla, words) == (0, "", "")
+    first, second, *replayed = [(each.key, each.value) for each in ottla_broker.records("t")]
+    assert replayed == [first, second]
+    assert [(each.key, each.value) for each in ottla_broker.records("copy")] == [first, second] * 4
+    assert [(each.key, each.value) for each in ottla_broker.records("new")] == [second] * 4
+
+
+def test_an_id_from_another_registry_gives_way_to_the_subject(ottla):
+    ottla("schemas register other text.avsc")
+    lines = "\n".join(json.dumps({"value": "7", "value_schema": {"id": each, "type": "AVRO"}}) for each in (1, 99))
+    refused = ottla("produce c -i json", lines)
+    assert (refused.code, len(decoded(ottla, "c"))) == (1, 1)
+    assert "line 2: the registry has neither the value's AVRO schema 99 nor the subject 'c-value'" in refused.err
+    assert "--schema FILE" in ottla("produce c -i json --encode", '{"value": "7"}').err
+    ottla("schemas register t-value -", '["null", "string"]')
+    assert ottla("produce t -i json", lines).code == 0
+    assert [(each["value"], each["value_schema"]["id"]) for each in decoded(ottla)] == [("7", 2)] * 2
+
+
+def test_a_replay_keeps_the_context_the_message_and_a_guid_header(ottla, ottla_broker):
+    ottla("schemas register other text.avsc")
+    ottla("produce t --schema order.proto --subject :.shop:t-value --message Order", '{"name": "a"}')
+    guid = UUID(json.loads(ottla("schemas show :.shop:t-value --json").out)["guid"])
+    ottla_broker.produce("t", b"\x12\x01b", headers=[("__value_schema_id", b"\x01" + guid.bytes + b"\x02\x02")])
+    assert ottla("produce c -i json -q", ottla("consume t -u end --context shop --json").out) == (0, "", "")
+    original, copy = ([(each.value, each.headers) for each in ottla_broker.records(topic)] for topic in "tc")
+    assert copy == original
+
+
+def test_what_was_not_decoded_is_not_encoded_twice(ottla, ottla_broker):
+    ottla_broker.produce("t", b"\0\0\0\0\x63x")
+    refused = replay(ottla, "c --schema text.avsc")
+    assert (refused.code, "was not decoded" in refused.err) == (1, True)
+
+
+def test_a_replay_without_a_registry_says_that_it_sends_json(ottla, monkeypatch):
+    monkeypatch.delenv("OTTLA_REGISTRY")
+    assert "set --registry" in ottla("produce t -i json", '{"value": 1, "value_schema": {"id": 1, "type": "AVRO"}}').err
+
+
+def test_bytes_have_no_length_but_older_records_stay_readable(ottla, ottla_broker):
+    Path("bytes.avsc").write_text('"bytes"')
+    ottla("produce t --schema bytes.avsc", "hello")
+    assert ottla_broker.records("t")[0].value == b"\0\0\0\0\x01hello"
+    ottla_broker.produce("t", b"\0\0\0\0\x01\x06old")
+    assert "use --prefixed-bytes" in ottla("consume t -u end --decode").err
+    assert ottla("consume t -u end -q --prefixed-bytes") == (0, '"hello"\n"old"\n', "")
+    reader = RegistryDeserializer(RegistryClient(ottla_broker.registry_url), prefixed_bytes=True)
+    with sync.Consumer(ottla_broker.address, value_deserializer=reader, auto_offset_reset="earliest") as consumer:
+        consumer.assign_topics("t")
+        assert [consumer.next_record(60_000).value for _ in range(2)] == [b"hello", b"old"]
+
+
+def test_a_number_in_a_time_column_must_be_unmistakable(ottla):
+    kinds = {"at": ("long", "timestamp-millis"), "day": ("int", "date"), "time": ("int", "time-millis")}
+    fields = {name: ["null", {"type": kind, "logicalType": logical}] for name, (kind, logical) in kinds.items()}
+    Path("visit.avsc").write_text(avro(**fields))
+    ottla("produce t -i csv --schema visit.avsc", "at,day\n1772619300000,20260304")
+    assert decoded(ottla)[0]["value"] == {"at": "2026-03-04T10:15:00.000Z", "day": "2026-03-04", "time": None}
+    cells = [
+        ("at", cell) for cell in ("1772619300", "20260304", "46085", "46085.5", "202603041015", "1772619300000000")
+    ]
+    for column, cell in (*cells, ("day", "46085"), ("time", "1015")):
+        refused = ottla("produce t -i csv --encode", f"{column}\n{cell}")
+        assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
+
+
+def test_a_quoted_empty_cell_is_an_empty_string(ottla):
+    city, count = {"name": "city", "type": "string", "default": "Prague"}, {"name": "n", "type": "int", "default": 5}
+    Path("cells.avsc").write_text(avro(city, count, name="string", note=["null", "string"]))
+    ottla("produce t -i csv --schema cells.avsc", 'name, note, city, n\n"a"",\n""""", "", "", ""\n"""", , , \n')
+    ottla("produce t -i csv --encode --columns name", '""\n\n')
+    assert [list(each["value"].values()) for each in decoded(ottla)] == [
+        ['a",\n""', "", "", 5],
+        ['"', None, "Prague", 5],
+        ["", None, "Prague", 5],
+    ]
+
+
+def test_a_line_or_cell_may_name_its_branch(ottla):
+    Path("union.avsc").write_text('["string", "bytes"]')
+    ottla("produce t --schema union.avsc", '{"bytes": "a"}\n{"other": "a"}')
+    assert [each["value"] for each in decoded(ottla)] == [{"bytes": "a"}, '{"other": "a"}']
+
+
+def test_a_cells_type_is_found_through_any_ref(ottla):
+    targets = {"a": {"$anchor": "a"}, "b": {"$id": "b.json"}, "c d": {}}
+    refs = {"a": "#a", "b": "b.json", "c": "#/$defs/c%20d"}
+    schema = {
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "properties": {name: {"$ref": ref} for name, ref in refs.items()},
+        "$defs": {name: target | {"type": "number"} for name, target in targets.items()},
+    }
+    Path("refs.json").write_text(json.dumps(schema))
+    ottla("produce t -i csv --schema refs.json", "a,b,c\n5,+.5,0.10000000000000001")
+    assert ottla("consume t -u end --decode").out == '{"a":5,"b":0.5,"c":0.10000000000000001}\n'

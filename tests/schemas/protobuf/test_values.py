@@ -8,6 +8,7 @@ import pytest
 from google.protobuf import descriptor_pool, json_format, message_factory, timestamp_pb2
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.protobuf.schema import parse, source_of
 from tests.support.protobuf import PROTO2, PROTO3, schema
@@ -163,7 +164,9 @@ def test_a_malformed_record_is_refused(shop, payload, reason):
         ({"state": "LOST"}, "one of NEW, SENT"),
         ({"lines": {}}, "expected a list"),
         ({"lines": [{}, {"sku": 5}]}, r"Order.lines\[1\].sku: expected a string, got 5"),
-        ({"by_id": {"x": {}}}, "a key of Order.by_id"),
+        ({"by_id": {"x": {}}}, "Order.by_id: for a key, expected an integer"),
+        ({"item_count": "1_0"}, "expected an integer"),
+        ({"total": "1_0"}, "fits a double"),
         ({"card": "a", "cash": {}}, "only one of card and cash"),
         ({"item_count": 1, "itemCount": 2}, "only one of item_count and itemCount"),
         (reduce(lambda inner, _: {"parent": inner}, range(100), {}), "nested more than 100 deep"),
@@ -187,6 +190,15 @@ def test_a_wrong_value_is_refused_with_its_field(shop, value, reason, from_json)
 def test_a_wrong_well_known_value_is_refused(shop, value, reason):
     with pytest.raises(InvalidValue, match=reason):
         shop.encode(value, from_json=True, message="Known")
+
+
+def test_json_is_not_changed_silently(shop):
+    assert shop.decode(shop.encode(load_value('{"id": 9007199254740993.0}'), from_json=True))["id"] == 2**53 + 1
+    with pytest.raises(InvalidValue, match="the key 1 is given in two spellings") as raised:
+        shop.encode({"parent": {"by_id": {"1": {}, "01": {}}}}, from_json=True)
+    assert raised.value.path == ("parent", "by_id")
+    with pytest.raises(InvalidValue, match="has no JSON form"):
+        shop.decode(shop.encode({"extra": {"a": float("nan")}}, message="Known"), as_json=True)
 
 
 def test_a_small_record_cannot_expand_without_bound(shop, monkeypatch):

@@ -33,14 +33,19 @@ _ONLY_IN_AVRO: Final = ("record", "error", "enum", "fixed", "map", "int", "long"
 _ONLY_IN_JSON: Final = frozenset({"$schema", "$id", "$ref", "properties", "oneOf", "anyOf", "allOf"})
 
 
-def registry_client() -> RegistryClient:
-    """Return a client for the running command's registry. Raises `click.ClickException` or `ConfigError`."""
+def registry_url() -> str | None:
+    """Return the running command's registry. A local one is no default for another cluster, whose ids it lacks."""
     properties = client_properties()
     url = properties.get("schema.registry.url")
-    if url is None and properties.bootstrap != DEFAULT_BOOTSTRAP:  # a local registry's ids mean nothing elsewhere
+    return None if url is None and properties.bootstrap != DEFAULT_BOOTSTRAP else url or DEFAULT_REGISTRY
+
+
+def registry_client() -> RegistryClient:
+    """Return a client for the running command's registry. Raises `click.ClickException` or `ConfigError`."""
+    if (url := registry_url()) is None:
         raise click.UsageError("name the cluster's registry with --registry URL, OTTLA_REGISTRY or schema.registry.url")
     try:
-        return RegistryClient(url or DEFAULT_REGISTRY, settings=properties.registry_settings(_SETTINGS))
+        return RegistryClient(url, settings=client_properties().registry_settings(_SETTINGS))
     except MissingExtra as error:
         raise click.ClickException(str(error)) from None
 

@@ -251,19 +251,23 @@ class RegistryClient:
         path = _versions_path(subject)
         return await self._call(_field("id", int), "POST", path, schema.to_json(), normalize=normalize)
 
-    async def lookup(self, subject: str, schema: Schema, *, normalize: bool = False) -> RegisteredSchema:
+    async def lookup(
+        self, subject: str, schema: Schema, *, normalize: bool = False, deleted: bool = False
+    ) -> RegisteredSchema:
         """Find the version of a subject that has a given schema.
 
         Args:
             subject: The subject.
             schema: The schema.
             normalize: Compare normal forms.
+            deleted: Also find a soft-deleted version.
 
         Returns:
             The version with its id.
         """
         path = f"/subjects/{_segment(subject)}"
-        return await self._call(RegisteredSchema.from_json, "POST", path, schema.to_json(), normalize=normalize)
+        body = schema.to_json()
+        return await self._call(RegisteredSchema.from_json, "POST", path, body, normalize=normalize, deleted=deleted)
 
     async def check(
         self, subject: str, schema: Schema, *, version: int | str | None = None, normalize: bool = False

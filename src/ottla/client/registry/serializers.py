@@ -183,11 +183,19 @@ class RegistryDeserializer(PreparedDeserializer):
         context: The registry's context to which numeric ids belong.
         as_json: Return only what `json.dumps` accepts, with text for dates, decimals and bytes.
         clock: The time source for asking again about a missing schema, after 30 seconds.
+        prefixed_bytes: Remove the length that earlier releases wrote before a value of the Avro schema "bytes".
     """
 
     def __init__(
-        self, registry: RegistryClient, *, context: str | None = None, as_json: bool = False, clock: Clock | None = None
+        self,
+        registry: RegistryClient,
+        *,
+        context: str | None = None,
+        as_json: bool = False,
+        clock: Clock | None = None,
+        prefixed_bytes: bool = False,
     ) -> None:
+        self._prefixed_bytes = prefixed_bytes
         self._registry = registry
         self._context = context_prefix(context)
         self._as_json = as_json
@@ -208,6 +216,8 @@ class RegistryDeserializer(PreparedDeserializer):
         found = self._schemas.get(schema_id)
         if isinstance(found, _Missing):
             return partial(_refuse, found.reason) if self._clock.monotonic() < found.until else None
+        if found is not None and self._prefixed_bytes:
+            payload = found.without_length(payload)
         return None if found is None else lambda _: found.decode(payload, as_json=self._as_json)
 
     @hot_path

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from io import BytesIO
 from typing import Any, Final
 
 from avro.errors import InvalidAvroBinaryEncoding
 from avro.io import BinaryDecoder
 
+from ottla.schemas.avro.encoder import Encoder
 from ottla.schemas.avro.logical import logical_type, read_logical
+from ottla.schemas.avro.scalars import Output, label
+from ottla.schemas.avro.unions import RECORDS, BranchRecord
 from ottla.schemas.floats import json_float, shortest_float
 from ottla.schemas.limits import MAX_EXPANSION, MAX_VALUE_DEPTH
 from ottla.schemas.mismatch import Mismatch
+from ottla.schemas.model import InvalidValue
 
 _VALUES_PER_BYTE: Final = 4
+_TRIALS_PER_BYTE: Final = 32
 _PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {
     "null": BinaryDecoder.read_null,
     "int": BinaryDecoder.read_int,
@@ -26,9 +32,9 @@ _PRIMITIVES: Final[dict[str, Callable[[BinaryDecoder], Any]]] = {
 }
 
 
-def decode(root: Any, payload: bytes, *, as_json: bool) -> Any:
-    """Return the value that is all of `payload`. Raises `InvalidValue`."""
-    decoder = _Decoder(payload, as_json)
+def decode(root: Any, payload: bytes, encoder: Encoder, *, as_json: bool) -> Any:
+    """Return the value that is all of `payload`, so that `encoder` writes it back. Raises `InvalidValue`."""
+    decoder = _Decoder(payload, encoder, as_json)
     try:
         value = decoder.value(root, 0, None)
         if extra := decoder.bytes_remaining():
@@ -39,8 +45,11 @@ def decode(root: Any, payload: bytes, *, as_json: bool) -> Any:
 
 
 class _Decoder(BinaryDecoder):
-    def __init__(self, payload: bytes, as_json: bool) -> None:
+    def __init__(self, payload: bytes, encoder: Encoder, as_json: bool) -> None:
         super().__init__(BytesIO(payload))
+        self._encoder = encoder
+        self._trials = Output()
+        self._trials_left = _TRIALS_PER_BYTE * (MAX_EXPANSION + len(payload))
         self._as_json = as_json
         self._allowance = MAX_EXPANSION + _VALUES_PER_BYTE * len(payload)  # nulls and records take no bytes
 
@@ -48,8 +57,9 @@ class _Decoder(BinaryDecoder):
         """Read the value that is at `step` in the enclosing one."""
         try:
             if type_.type == "union":
-                type_ = self._choice(type_.schemas, "union branch")
-            if type_.type in ("record", "error"):
+                branch = self._choice(type_.schemas, "union branch")
+                return None if branch.type == "null" else self._marked(type_, branch, self.value(branch, depth, None))
+            if type_.type in RECORDS:
                 self._admit(len(type_.fields), depth)
                 return {field.name: self.value(field.type, depth + 1, field.name) for field in type_.fields}
             if type_.type == "array":
@@ -68,6 +78,20 @@ class _Decoder(BinaryDecoder):
             raise Mismatch("the string is not valid UTF-8").inside(step) from None
         except InvalidAvroBinaryEncoding as error:
             raise Mismatch(f"the data is truncated or corrupt: {error}").inside(step) from None
+
+    def _marked(self, type_: Any, branch: Any, value: Any) -> Any:
+        """Name a value's branch where the plain value would not select it."""
+        union = self._encoder.union(type_)
+        if not self._as_json:
+            if branch.type in RECORDS and union.has_several_objects:
+                value = BranchRecord(value)
+                value.name = label(branch)
+            return value
+        self._trials_left -= len(type_.schemas)
+        with suppress(InvalidValue, RecursionError):  # past a limit, a needless name does no harm
+            if self._trials_left > 0 and union.selects(self._trials, value, branch):
+                return value
+        return {label(branch): value}
 
     def _scalar(self, type_: Any) -> Any:
         if type_.type == "enum":

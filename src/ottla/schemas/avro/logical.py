@@ -1,44 +1,57 @@
 """Avro's logical types, as Python's types and as readable text.
 
-The avro library converts dates and times. It has no local timestamps, and ignores the scale when it writes a decimal.
+The avro library reads dates and times. It has no local timestamps, and ignores the scale when it writes a decimal.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import UTC, date, datetime, time
-from decimal import Decimal, InvalidOperation
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Context, Decimal, DecimalException, Inexact, InvalidOperation
+from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from avro.io import BinaryDecoder, BinaryEncoder
+from avro.io import BinaryDecoder
 
-from ottla.schemas.json_text import shown
+from ottla.schemas.json_text import exact, is_numeral, shown
 from ottla.schemas.mismatch import Mismatch
 
 
 class _Moment(NamedTuple):
     stored_as: str
     kind: type[date | time]
+    unit: timedelta
     read: Callable[[BinaryDecoder], Any]
-    write: Callable[[BinaryEncoder, Any], None]
 
 
-_MILLIS: Final = BinaryDecoder.read_timestamp_millis_from_long, BinaryEncoder.write_timestamp_millis_long
-_MICROS: Final = BinaryDecoder.read_timestamp_micros_from_long, BinaryEncoder.write_timestamp_micros_long
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_MICROSECOND: Final = timedelta(microseconds=1)
+_MILLIS: Final = _Moment("long", datetime, _MILLISECOND, BinaryDecoder.read_timestamp_millis_from_long)
+_MICROS: Final = _Moment("long", datetime, _MICROSECOND, BinaryDecoder.read_timestamp_micros_from_long)
 _MOMENTS: Final = {
-    "date": _Moment("int", date, BinaryDecoder.read_date_from_int, BinaryEncoder.write_date_int),
-    "time-millis": _Moment("int", time, BinaryDecoder.read_time_millis_from_int, BinaryEncoder.write_time_millis_int),
-    "time-micros": _Moment(
-        "long", time, BinaryDecoder.read_time_micros_from_long, BinaryEncoder.write_time_micros_long
-    ),
-    **dict.fromkeys(("timestamp-millis", "local-timestamp-millis"), _Moment("long", datetime, *_MILLIS)),
-    **dict.fromkeys(("timestamp-micros", "local-timestamp-micros"), _Moment("long", datetime, *_MICROS)),
+    "date": _Moment("int", date, timedelta(days=1), BinaryDecoder.read_date_from_int),
+    "time-millis": _Moment("int", time, _MILLISECOND, BinaryDecoder.read_time_millis_from_int),
+    "time-micros": _Moment("long", time, _MICROSECOND, BinaryDecoder.read_time_micros_from_long),
+    **dict.fromkeys(("timestamp-millis", "local-timestamp-millis"), _MILLIS),
+    **dict.fromkeys(("timestamp-micros", "local-timestamp-micros"), _MICROS),
+}
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+# Python also reads "1230" as a time, "12.5" as half a second past noon, and any character as the T.
+_DAY: Final = r"\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)"
+_SECONDS: Final = r"(?:[.,](\d+))?"
+_ZONE: Final = r" ?(?:Z|[+-][\d:]+)?"
+_ISO: Final[dict[type, re.Pattern[str]]] = {
+    date: re.compile(_DAY),
+    time: re.compile(rf"(?:T?\d\d:\d\d|T?\d\d:\d\d:\d\d{_SECONDS}|T\d+)"),
+    datetime: re.compile(rf"{_DAY}(?:[Tt _]\d\d(?::?\d\d(?::?\d\d{_SECONDS})?)?{_ZONE})?"),
 }
 _MAX_PRECISION: Final = 1000  # PostgreSQL's; converting longer numbers takes quadratic time
 _MAX_DECIMAL_BYTES: Final = 512
-_BINARY: Final = re.compile(r"[\x00-\x08\x0e-\x1f\x7f-\x9f\xa1-\xff]")
+# Avro's JSON encoding has the stored bytes. They are accepted only where no one could have meant a number or a UUID.
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x1f]")
+_DIGIT: Final = re.compile(r"[0-9]")
 
 
 def logical_type(type_: Any) -> str | None:
@@ -84,38 +97,69 @@ def _moment(name: str, value: Any, as_json: bool) -> Any:
     return value.isoformat(timespec="milliseconds" if "millis" in name else "microseconds").replace("+00:00", "Z")
 
 
-def write_moment(name: str, value: Any, encoder: BinaryEncoder) -> bool:
-    """Write a date or time, or its text. Return whether `value` was one, of the kind that `name` needs."""
-    if name not in _MOMENTS:
-        return False
-    _, kind, _, write = _MOMENTS[name]
-    try:
-        moment = kind.fromisoformat(value) if isinstance(value, str) else value
-        if not isinstance(moment, kind) or isinstance(moment, datetime) != (kind is datetime):
-            return False
-        if isinstance(moment, time) and moment.tzinfo is not None:
-            return False
-        if isinstance(moment, datetime) and name.startswith("local"):
-            moment = moment.replace(tzinfo=UTC)
-        if isinstance(moment, datetime) and moment.utcoffset() is None:
-            raise Mismatch(f"the timestamp {moment.isoformat()} needs a time zone, such as Z or +01:00")
-        write(encoder, moment)
-    except (ValueError, OverflowError):
-        raise Mismatch(f"expected a {name} in ISO 8601 format, got {shown(value)}") from None
-    return True
+def converter(type_: Any, name: str, *, from_json: bool) -> Callable[[Any], Any]:
+    """Return a function from a logical value, or its text, to the stored one. It raises `Mismatch`.
+
+    Other values pass unchanged, to be checked against the underlying type.
+    """
+    if name == "decimal":
+        return _Decimals(type_).stored
+    return partial(_stored_uuid, type_) if name == "uuid" else _Moments(name, from_json).stored
 
 
-def to_stored(type_: Any, name: str, value: Any) -> Any:
-    """Convert a decimal or a UUID. Any other value is returned as it is, to be checked against the underlying type."""
-    return (
-        _stored_decimal(type_, value) if name == "decimal" else _stored_uuid(type_, value) if name == "uuid" else value
-    )
+class _Moments:
+    def __init__(self, name: str, from_json: bool) -> None:
+        self._name = name
+        self._from_json = from_json
+        _, self._kind, self._unit, _ = _MOMENTS[name]
+        self._is_local = name.startswith("local")
+
+    def stored(self, value: Any) -> Any:
+        if isinstance(value, str):
+            value = self._parsed(value)
+        if isinstance(value, datetime):
+            if self._kind is not datetime:
+                return value
+            if self._is_local:
+                value = value.replace(tzinfo=UTC)
+            elif value.utcoffset() is None:
+                raise Mismatch(f"the timestamp {value.isoformat()} needs a time zone, such as Z or +01:00")
+            return (value - _EPOCH) // self._unit
+        if self._kind is date and isinstance(value, date):
+            return value.toordinal() - _EPOCH.toordinal()
+        if self._kind is time and isinstance(value, time) and value.tzinfo is None:
+            return (datetime.combine(_EPOCH, value, UTC) - _EPOCH) // self._unit
+        if self._from_json and self._kind is datetime and isinstance(value, int | float):
+            self._check_unit(value)
+        return value
+
+    def _parsed(self, text: str) -> date | time:
+        try:
+            if (found := _ISO[self._kind].fullmatch(text)) is None:
+                raise ValueError
+            moment = self._kind.fromisoformat(text)
+        except ValueError:
+            raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
+        digits = 3 if self._unit == _MILLISECOND else 6
+        if found.lastindex and found[1][digits:].strip("0"):
+            raise Mismatch(f"{shown(text)} does not fit a {self._name}, which keeps {digits} decimals of a second")
+        if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
+            raise Mismatch(f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out")
+        return moment
+
+    def _check_unit(self, number: float) -> None:
+        """YYYYMMDD, and the present in a coarser unit, would land in the first months of 1970."""
+        if 10**7 <= number < timedelta(seconds=10**7) // self._unit:
+            raise Mismatch(
+                f"as a {self._name}, {shown(number)} is in 1970, so it may have another unit; use ISO 8601, "
+                "such as 2026-03-04T10:15:00Z"
+            )
 
 
 def _stored_uuid(type_: Any, value: Any) -> Any:
     if type_.type == "string":
         return str(value) if isinstance(value, UUID) else value
-    if isinstance(value, str) and len(value) != type_.size:
+    if isinstance(value, str) and (len(value) != type_.size or (value.isascii() and value.isprintable())):
         try:
             value = UUID(value)
         except ValueError:
@@ -123,26 +167,36 @@ def _stored_uuid(type_: Any, value: Any) -> Any:
     return value.bytes if isinstance(value, UUID) else value
 
 
-def _stored_decimal(type_: Any, value: Any) -> Any:
-    if isinstance(value, bool) or not isinstance(value, Decimal | int | float | str):
-        return value
-    if isinstance(value, str) and _BINARY.search(value):
-        return value  # Avro's JSON encoding has the stored bytes
-    try:
-        sign, digits, exponent = Decimal(repr(value) if isinstance(value, float) else value).as_tuple()
-    except InvalidOperation:
-        raise Mismatch(f"expected a decimal number, got {shown(value)}") from None
-    if not isinstance(exponent, int):
-        raise Mismatch(f"expected a finite number, got {shown(value)}")
-    precision, scale = type_.props["precision"], type_.props.get("scale", 0)
-    # Decimal's arithmetic would round to the precision of the caller's context.
-    significant = "".join(map(str, digits)).rstrip("0")
-    zeros = exponent + scale + len(digits) - len(significant)
-    if significant and (zeros < 0 or len(significant) + zeros > precision):
-        raise Mismatch(f"{shown(value)} does not fit a decimal of precision {precision} and scale {scale}")
-    unscaled = int("-" * sign + significant + "0" * zeros) if significant else 0
-    needed = (~unscaled if sign and unscaled else unscaled).bit_length() // 8 + 1
-    size = type_.size if type_.type == "fixed" else needed
-    if not needed <= size <= _MAX_DECIMAL_BYTES:
-        raise Mismatch(f"{shown(value)} cannot be stored in {size} bytes")
-    return unscaled.to_bytes(size, signed=True)
+class _Decimals:
+    def __init__(self, type_: Any) -> None:
+        self._precision, self._scale = type_.props["precision"], type_.props.get("scale", 0)
+        self._size = type_.size if type_.type == "fixed" else None
+        self._context = Context(prec=self._precision, traps=[Inexact, InvalidOperation])
+        self._quantum = Decimal(f"1E-{self._scale}")
+
+    def stored(self, value: Any) -> Any:
+        if isinstance(value, bool) or not isinstance(value, Decimal | int | float | str):
+            return value
+        if isinstance(value, str) and not is_numeral(value):
+            if self._is_stored(value):
+                return value
+            raise Mismatch(f"expected a decimal number, got {shown(value)}")
+        try:
+            number = Decimal(value) if isinstance(value, str) else exact(value)
+            if not number.is_finite():
+                raise Mismatch(f"expected a finite number, got {shown(value)}")
+            unscaled = int(self._context.scaleb(self._context.quantize(number, self._quantum), self._scale))
+        except DecimalException:
+            raise Mismatch(
+                f"{shown(value)} does not fit a decimal of precision {self._precision} and scale {self._scale}"
+            ) from None
+        needed = (~unscaled if unscaled < 0 else unscaled).bit_length() // 8 + 1
+        size = needed if self._size is None else self._size
+        if not needed <= size <= _MAX_DECIMAL_BYTES:
+            raise Mismatch(f"{shown(value)} cannot be stored in {size} bytes")
+        return unscaled.to_bytes(size, signed=True)
+
+    def _is_stored(self, text: str) -> bool:
+        if not _CONTROL.search(text) or _DIGIT.search(text) or max(text) > "\xff":
+            return False
+        return bool(abs(int.from_bytes(text.encode("latin-1"), signed=True)) < 10**self._precision)

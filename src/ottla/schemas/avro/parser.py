@@ -33,9 +33,10 @@ from ottla.schemas.limits import MAX_NAME_LENGTH
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.paths import path_of
 
-# Like Java, and unlike the library, these allow any letter. Connectors derive namespaces from topics, with hyphens.
+# Like Java, and unlike the library, these allow any letter. Connectors derive namespaces from topics, with hyphens,
+# and Java's reflection derives them from enclosing classes, with a dollar sign.
 _NAME: Final = re.compile(r"[^\W\d]\w*")
-_NAMESPACE: Final = re.compile(r"[\w.-]*")
+_NAMESPACE: Final = re.compile(r"[\w.$-]*")
 _ELEMENTS: Final = {"array": "items", "map": "values"}
 
 

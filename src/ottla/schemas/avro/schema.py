@@ -8,10 +8,11 @@ from typing import Any, Self
 from avro.schema import NamedSchema, RecordSchema, Schema
 
 from ottla.schemas.avro.decoder import decode
-from ottla.schemas.avro.encoder import Encoder, Form, encode
+from ottla.schemas.avro.encoder import Encoder
 from ottla.schemas.avro.parser import Parser
 from ottla.schemas.avro.printer import print_type
 from ottla.schemas.avro.resolution import Resolution
+from ottla.schemas.avro.scalars import Form, Output, long_bytes
 from ottla.schemas.json_text import shown
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, Source
@@ -23,6 +24,8 @@ class AvroSchema(ParsedSchema):
     def __init__(self, root: Schema, referenced: frozenset[str]) -> None:
         self.root = root
         self._referenced = referenced
+        self._is_bare = root.type == "bytes"  # Confluent's format has no length before such a value
+        self._python, self._json = Encoder(Form.PYTHON), Encoder(Form.JSON)
 
     def printed(self, *, normalize: bool = False) -> str:
         return print_type(self.root, self._referenced, normalize=normalize)
@@ -31,10 +34,20 @@ class AvroSchema(ParsedSchema):
         return Resolution().run(self.root, writer.root)
 
     def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
-        return decode(self.root, payload, as_json=as_json)
+        if self._is_bare:
+            payload = long_bytes(len(payload)) + payload
+        return decode(self.root, payload, self._json if as_json else self._python, as_json=as_json)
 
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
-        return encode(self.root, value, Form.JSON if from_json else Form.PYTHON)
+        payload = (self._json if from_json else self._python).encode(self.root, value)
+        return self.without_length(payload) if self._is_bare else payload
+
+    def without_length(self, payload: bytes) -> bytes:
+        if self._is_bare:
+            for size in range(1, min(len(payload), 5) + 1):
+                if payload[:size] == long_bytes(len(payload) - size):
+                    return payload[size:]
+        return payload
 
 
 def parse(source: Source, *, registered: bool = False) -> AvroSchema:
@@ -56,13 +69,13 @@ def parse(source: Source, *, registered: bool = False) -> AvroSchema:
 
 
 def _check_defaults(types: Iterable[NamedSchema]) -> None:
-    encoder = Encoder()
+    encoder, out = Encoder(Form.DEFAULT), Output()
     for record in types:
         for field in record.fields if isinstance(record, RecordSchema) else ():
             if not field.has_default:
                 continue
             try:
-                encoder.write(field.type, field.default, Form.DEFAULT, 0)
+                encoder.writer(field.type)(out, field.default, 0)
             except Mismatch as error:
                 path = path_of((record.name, field.name, *error.path))
                 raise InvalidSchema(f"{path}: invalid default: {error.problem}") from None

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from decimal import Context
 from fractions import Fraction
 from typing import Any, TypeAlias
 
-from ottla.schemas.json_text import dump
+from ottla.schemas.json_text import Number, dump, exact
 
 
 class Node(dict[str, Any]):
@@ -39,9 +40,16 @@ def in_place(node: Schema) -> Iterator[Schema]:
 
 def canonical(value: Any) -> str:
     """Return a text that is the same for equal JSON values. Fractions must be instances of `Number`."""
-    return dump(value, lambda number: repr(int(number) if number.is_integer() else number), sort_keys=True)
+    return dump(value, _canonical_number, sort_keys=True)
+
+
+def _canonical_number(number: Number) -> str:
+    written = exact(number)
+    if number.is_integer():
+        return repr(int(written))
+    return repr(number) if written == exact(float(number)) else str(written.normalize(Context(prec=len(number.text))))
 
 
 def is_multiple(number: float, divisor: float) -> bool:
     """Divide the numbers as they are written, since binary fractions make 0.07 no multiple of 0.01."""
-    return Fraction(repr(number)) % Fraction(repr(divisor)) == 0
+    return Fraction(exact(number)) % Fraction(exact(divisor)) == 0

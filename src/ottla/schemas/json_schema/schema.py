@@ -13,7 +13,7 @@ from uuid import UUID
 from ottla.schemas.json_schema.inclusion import Inclusion
 from ottla.schemas.json_schema.linker import link
 from ottla.schemas.json_schema.nodes import Schema
-from ottla.schemas.json_text import bounded_number, dump, is_deeper, refuse_constant, shown
+from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, shown
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
 
@@ -24,6 +24,8 @@ class JsonSchema(ParsedSchema):
     def __init__(self, document: Any, root: Schema) -> None:
         self._document = document
         self.root = root
+        title = document.get("title") if isinstance(document, dict) else None
+        self.title = title if isinstance(title, str) else None
 
     def printed(self, *, normalize: bool = False) -> str:
         return dump(self._document, lambda number: str(Decimal(number.text)), sort_keys=normalize)
@@ -40,8 +42,7 @@ class JsonSchema(ParsedSchema):
         from ottla.schemas.json_schema.validation import validate  # a registry never needs its library
 
         try:
-            text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain)
-            payload = text.encode()
+            payload = compact(value, other=_plain).encode(errors="backslashreplace")  # the escape of a lone surrogate
         except RecursionError:
             raise InvalidValue(_TOO_DEEP) from None
         except (TypeError, ValueError) as error:
@@ -75,11 +76,13 @@ def _finite(text: str) -> float:
     return number
 
 
-def _plain(value: Any) -> Any:
+def _plain(value: Any) -> str:
     if isinstance(value, date | time):
-        return value.isoformat()
+        return f'"{value.isoformat()}"'
     if isinstance(value, UUID):
+        return f'"{value}"'
+    if isinstance(value, Decimal) and value.is_finite():
         return str(value)
-    if isinstance(value, Decimal) and value.is_finite() and Decimal(repr(float(value))) == value:
-        return float(value)
+    if value is None or isinstance(value, int | float):
+        return json.dumps(value, allow_nan=False)
     raise TypeError(f"{shown(value)} has no exact JSON form")

@@ -6,6 +6,7 @@ without naming the field.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
@@ -15,7 +16,7 @@ from jsonschema.exceptions import best_match
 
 from ottla.schemas.json_schema.nodes import Node, Schema, canonical, is_multiple
 from ottla.schemas.json_schema.patterns import UnsupportedPattern, matches
-from ottla.schemas.json_text import shortened, shown
+from ottla.schemas.json_text import Number, exact, shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
@@ -24,6 +25,7 @@ _Errors: TypeAlias = Iterator[ValidationError]
 _Keyword: TypeAlias = Callable[[Any, Any, Any, Any], Iterable[ValidationError] | None]
 
 _STEPS_PER_BYTE: Final = 4
+_TYPES: Final = {type(None): "null", bool: "boolean", int: "integer", Number: "number", str: "string"}
 _steps_left: Final[ContextVar[int]] = ContextVar("steps_left")
 
 
@@ -86,6 +88,14 @@ def _multiple_of(validator: Any, divisor: float, instance: Any, schema: Node) ->
         yield ValidationError(f"{shown(instance)} is not a multiple of {shown(divisor)}")
 
 
+def _bound(holds: Callable[[Any, Any], bool], fault: str) -> _Keyword:
+    def check(validator: Any, limit: float, instance: Any, schema: Node) -> _Errors:
+        if validator.is_type(instance, "number") and not holds(exact(instance), exact(limit)):
+            yield ValidationError(f"{shown(instance)} is {fault} of {shown(limit)}")
+
+    return check
+
+
 def _pattern(validator: Any, pattern: str, instance: Any, schema: Node) -> _Errors:
     if isinstance(instance, str) and not matches(pattern, instance, _spend):
         yield ValidationError(f"{shown(instance)} does not match {shown(pattern)}")
@@ -136,8 +146,13 @@ def _descend(validator: Any, subschema: Schema, instance: Any, steps: Iterable[s
     for step in steps:
         if subschema is False:
             yield ValidationError("the schema does not allow this field", path=[step])
-        else:
+        elif not _is_plainly_valid(subschema, instance[step]):
             yield from validator.descend(instance[step], subschema, path=step)
+
+
+def _is_plainly_valid(schema: Schema, value: Any) -> bool:
+    """Most properties only have a type, and the library makes a new validator for each."""
+    return not isinstance(schema, bool) and len(schema) == 1 and _TYPES.get(type(value)) in schema.get("type", ())
 
 
 def _declares(node: Node, name: str) -> bool:
@@ -171,6 +186,10 @@ _KEYWORDS: Final[dict[str, _Keyword]] = {
     **Draft202012Validator.VALIDATORS,
     "additionalProperties": _additional_properties,
     "enum": _enum,
+    "exclusiveMaximum": _bound(operator.lt, "greater than or equal to the maximum"),
+    "exclusiveMinimum": _bound(operator.gt, "less than or equal to the minimum"),
+    "maximum": _bound(operator.le, "greater than the maximum"),
+    "minimum": _bound(operator.ge, "less than the minimum"),
     "multipleOf": _multiple_of,
     "pattern": _pattern,
     "patternProperties": _pattern_properties,

@@ -5,12 +5,17 @@ from __future__ import annotations
 import base64
 import contextlib
 import math
+import reprlib
+from collections.abc import Callable
 from decimal import Decimal, InvalidOperation
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
 from ottla.schemas.floats import FLOAT, json_float, shortest_float
+from ottla.schemas.json_text import exact, is_numeral, shown
+from ottla.schemas.mismatch import Mismatch
 
 _INTEGER_RANGES: Final = {
     FieldDescriptor.CPPTYPE_INT32: (-(1 << 31), (1 << 31) - 1),
@@ -48,19 +53,39 @@ def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
     return value
 
 
-def write_scalar(field: FieldDescriptor, value: Any, from_json: bool) -> Any:
-    """Return what a message should hold. Raises `ValueError` with a description of what was expected."""
+def scalar_converter(field: FieldDescriptor, from_json: bool) -> Callable[[Any, int], Any]:
+    """Return a function from a value, and its depth, to what a message should hold. It raises `Mismatch`."""
+    check = _checker(field, from_json)
+
+    def convert(value: Any, depth: int) -> Any:
+        try:
+            return check(value)
+        except ValueError as expected:
+            raise unexpected(expected, value) from None
+
+    return convert
+
+
+def unexpected(expected: object, value: Any) -> Mismatch:
+    huge = isinstance(value, int) and value.bit_length() > 1000  # Python refuses to print thousands of digits
+    return Mismatch(
+        f"expected {expected}, got {shown(value) if huge or isinstance(value, float) else reprlib.repr(value)}"
+    )
+
+
+def _checker(field: FieldDescriptor, from_json: bool) -> Callable[[Any], Any]:
+    """Return a function that raises `ValueError` with a description of what was expected."""
     if field.enum_type is not None:
-        return _enum(field.enum_type, value)
+        return partial(_enum, field.enum_type)
     if field.cpp_type in _INTEGER_RANGES:
-        return _integer(value, *_INTEGER_RANGES[field.cpp_type], from_json)
+        return partial(_integer, *_INTEGER_RANGES[field.cpp_type], from_json)
     if field.type == FieldDescriptor.TYPE_BOOL:
-        return _boolean(value, from_json)
+        return partial(_boolean, from_json)
     if field.type == FieldDescriptor.TYPE_BYTES:
-        return _bytes(value, from_json)
+        return partial(_bytes, from_json)
     if field.type == FieldDescriptor.TYPE_STRING:
-        return _string(value)
-    return _float(value, field.type == FieldDescriptor.TYPE_FLOAT, from_json)
+        return _string
+    return partial(_float, field.type == FieldDescriptor.TYPE_FLOAT, from_json)
 
 
 def _enum(enum: EnumDescriptor, value: Any) -> int:
@@ -72,22 +97,32 @@ def _enum(enum: EnumDescriptor, value: Any) -> int:
         if value in enum.values_by_number:
             return value
         if not enum.is_closed:
-            return _integer(value, *_INTEGER_RANGES[FieldDescriptor.CPPTYPE_ENUM], from_json=False)
+            return _integer(*_INTEGER_RANGES[FieldDescriptor.CPPTYPE_ENUM], False, value)
     names = [each.name for each in enum.values]
     raise ValueError(f"one of {', '.join(names[:20])}{', ...' if len(names) > 20 else ''}")
 
 
-def _integer(value: Any, lowest: int, highest: int, from_json: bool) -> int:
-    if not isinstance(value, bool) and isinstance(value, int | float | str if from_json else int):
+def _is_number(value: Any, from_json: bool) -> bool:
+    if isinstance(value, str):
+        return from_json and is_numeral(value)
+    return isinstance(value, int | float) and not isinstance(value, bool)
+
+
+def _integer(lowest: int, highest: int, from_json: bool, value: Any) -> int:
+    if type(value) is int and lowest <= value <= highest:
+        return value
+    if _is_number(value, from_json) and (from_json or isinstance(value, int)):
         with contextlib.suppress(InvalidOperation):
-            number = Decimal(value)
+            number = Decimal(value) if isinstance(value, str) else exact(value)
             if lowest <= number <= highest and number == int(number):
                 return int(number)
     raise ValueError(f"an integer from {lowest} to {highest}")
 
 
-def _float(value: Any, is_single: bool, from_json: bool) -> float:
-    if not isinstance(value, bool) and isinstance(value, int | float | str if from_json else int | float):
+def _float(is_single: bool, from_json: bool, value: Any) -> float:
+    if isinstance(value, float) and abs(value) < 1e38:
+        return float(value)
+    if _is_number(value, from_json):
         with contextlib.suppress(ValueError, OverflowError):
             number = float(value)
             if is_single:
@@ -97,7 +132,7 @@ def _float(value: Any, is_single: bool, from_json: bool) -> float:
     raise ValueError(f"a number that fits a {'float' if is_single else 'double'}")
 
 
-def _boolean(value: Any, from_json: bool) -> bool:
+def _boolean(from_json: bool, value: Any) -> bool:
     if isinstance(value, bool):
         return value
     if from_json and isinstance(value, str) and value.lower() in ("true", "false"):  # map keys are strings
@@ -105,7 +140,7 @@ def _boolean(value: Any, from_json: bool) -> bool:
     raise ValueError("true or false")
 
 
-def _bytes(value: Any, from_json: bool) -> bytes:
+def _bytes(from_json: bool, value: Any) -> bytes:
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if from_json and isinstance(value, str):
@@ -117,6 +152,8 @@ def _bytes(value: Any, from_json: bool) -> bytes:
 
 def _string(value: Any) -> str:
     if isinstance(value, str):
+        if value.isascii():
+            return value
         with contextlib.suppress(UnicodeEncodeError):
             value.encode()
             return value

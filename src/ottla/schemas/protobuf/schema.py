@@ -9,17 +9,18 @@ from typing import Any, Self
 
 from google.protobuf import message_factory
 from google.protobuf.descriptor_pb2 import DescriptorProto
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError, EncodeError, Message
 
 from ottla.schemas.limits import MAX_SCHEMA_BYTES
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
 from ottla.schemas.protobuf.built_in import built_in_texts
 from ottla.schemas.protobuf.checker import incompatibilities
 from ottla.schemas.protobuf.compiler import compile_source
+from ottla.schemas.protobuf.encoder import Encoder
 from ottla.schemas.protobuf.files import Files, qualified
 from ottla.schemas.protobuf.indexes import read_indexes, write_indexes
 from ottla.schemas.protobuf.printer import print_file
-from ottla.schemas.protobuf.values import read_message, write_message
+from ottla.schemas.protobuf.values import read_message
 
 
 def parse(source: Source) -> ProtobufSchema:
@@ -49,6 +50,8 @@ class ProtobufSchema(ParsedSchema):
 
     def __init__(self, files: Files) -> None:
         self._files = files
+        self._python, self._json = Encoder(from_json=False), Encoder(from_json=True)
+        self._targets: dict[tuple[type | None, str | None], tuple[str, type[Message]]] = {}
 
     def printed(self, *, normalize: bool = False) -> str:
         """Return the same text whether the schema was given as text or as a descriptor."""
@@ -81,23 +84,24 @@ class ProtobufSchema(ParsedSchema):
 
         `message` is a message's name, with or without the package. A generated message selects its own.
         """
-        if isinstance(value, Message):
-            name = self._select(f".{value.DESCRIPTOR.full_name}")
-            if message is not None and self._select(message) != name:
-                raise InvalidValue(f"expected a {message}, got a {name}")
-            content: Any = value
-        else:
-            name = self._select(message)
-            content = self._message_class(name)()
-            write_message(content, value, from_json)
-        if missing := content.FindInitializationErrors():
-            raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}")
-        data: bytes = content.SerializeToString(deterministic=True)
+        generated = type(value) if isinstance(value, Message) else None
+        name, kind = self._targets.get((generated, message)) or self._target(generated, message)
+        content: Any = value if generated else (self._json if from_json else self._python).build(kind.DESCRIPTOR, value)
         try:
-            self._message_class(name).FromString(data)  # serializing has no limit on depth, but parsing has
-        except DecodeError as error:
+            data: bytes = content.SerializeToString(deterministic=True)
+            kind.FromString(data)  # serializing has no limit on depth, but parsing has
+        except (EncodeError, DecodeError) as error:
+            if missing := content.FindInitializationErrors():
+                raise InvalidValue(f"{name} lacks required fields: {', '.join(missing)}") from None
             raise InvalidValue(f"the value is nested too deeply, or is not this schema's {name}: {error}") from None
         return self._prefixes[name] + data
+
+    def _target(self, generated: type[Message] | None, message: str | None) -> tuple[str, type[Message]]:
+        """Find the message to write, and remember it."""
+        name = self._select(message if generated is None else f".{generated.DESCRIPTOR.full_name}")
+        if message is not None and self._select(message) != name:
+            raise InvalidValue(f"expected a {message}, got a {name}")
+        return self._targets.setdefault((generated, message), (name, self._message_class(name)))
 
     def message_of(self, payload: bytes) -> str | None:
         """Return the full name of a payload's message, unless that is the first."""

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import json
-import math
 import re
 from decimal import Decimal
-from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
-from ottla.cli.commands.produce.json_input import fields_of, parse_json
-from ottla.schemas.json_text import shown
-from ottla.schemas.shapes import Kind
+from ottla.schemas.json_text import bounded_number, is_numeral, load_value, shown
+from ottla.schemas.shapes import Kind, Shape
 
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _ONLY_TEXT: Final[list[Kind]] = [Kind.TEXT, Kind.TEXT | Kind.NULL, Kind(0)]
@@ -31,60 +28,54 @@ _GROUPED: Final = {
     for mark, other in (".,", ",.")
 }
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
+_ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
+# From 1979 to 2286. No other unit gives such a number for the present, nor does a spreadsheet or YYYYMMDDhhmmss.
+_UNMISTAKABLE: Final = {Kind.MILLISECONDS: range(3 * 10**11, 10**13), Kind.MICROSECONDS: range(3 * 10**14, 10**16)}
 
 
 class Numbers(NamedTuple):
-    """How numbers are read. `decimal_mark` is the user's choice; without one, the CSV separator is a hint.
-
-    With `is_exact`, a number becomes a `Decimal` if a float would change it.
-    """
+    """How numbers are read. `decimal_mark` is the user's choice; without one, the CSV separator is a hint."""
 
     decimal_mark: str | None
-    is_exact: bool
     separator: str = ","
 
 
-def load_json(text: str, numbers: Numbers) -> Any:
-    """Parse a value. Raises `ValueError`."""
-    return parse_json(_decoder(numbers.is_exact), text)
-
-
-def _fraction(is_exact: bool, text: str) -> float | Decimal:
-    number = float(text)
-    if not math.isfinite(number) or len(text.lower().partition("e")[2]) > 5:
-        raise ValueError(f"the number {shown(text)} is out of range")
-    return number if not is_exact or Decimal(repr(number)) == Decimal(text) else Decimal(text)
-
-
-@cache
-def _decoder(is_exact: bool) -> json.JSONDecoder:
-    return json.JSONDecoder(
-        parse_float=partial(_fraction, is_exact), object_pairs_hook=lambda pairs: fields_of(tuple(pairs), "a value")
-    )
-
-
-def convert(text: str, kinds: Kind, numbers: Numbers) -> Any:
-    """Return text as a value of one of `kinds`. Raises `ValueError`."""
+def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
+    """Return text as a value of that shape. Raises `ValueError`."""
+    kinds, bare = shape.kinds, text.strip()
+    if shape.branches and (found := _ONE_NAME.match(bare)) and found[1] in shape.branches:
+        return load_value(bare)
     if kinds in _ONLY_TEXT:
         return text
     if Kind.TEXT in kinds:
-        return _unless_text(text, kinds, numbers)
-    bare = text.strip()
+        return _unless_text(text, kinds)
     if Kind.STRUCTURE in kinds and bare.startswith(("{", "[")):
-        return load_json(bare, numbers)
+        return load_value(bare)
     if kinds & _NUMERIC and (number := _number(bare, kinds, numbers)) is not None:
         return number
     if Kind.BOOLEAN in kinds and bare.lower() in _BOOLEANS:
         return _BOOLEANS[bare.lower()]
+    if kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS) and is_numeral(bare):
+        return _stored_timestamp(bare, kinds)
     if Kind.SYMBOL in kinds:
         return bare
     raise ValueError(f"expected {' or '.join(_NAMES[kind] for kind in kinds)}, got {shown(text)}")
 
 
-def _unless_text(text: str, kinds: Kind, numbers: Numbers) -> Any:
+def _stored_timestamp(text: str, kinds: Kind) -> int:
+    unit = Kind.MILLISECONDS if Kind.MILLISECONDS in kinds else Kind.MICROSECONDS
+    whole = _INTEGER.fullmatch(text)
+    if whole is None or int(whole[1]) not in _UNMISTAKABLE[unit]:
+        raise ValueError(
+            f"{shown(text)} may not be {str(unit.name).lower()} since 1970; use ISO 8601, such as 2026-03-04T10:15:00Z"
+        )
+    return int(whole[1])
+
+
+def _unless_text(text: str, kinds: Kind) -> Any:
     """A field that may also be a string takes another type only in JSON's spelling, so that `007` stays text."""
     try:
-        value = load_json(text, numbers)
+        value = load_value(text)
     except ValueError:
         return text
     if isinstance(value, bool):
@@ -114,4 +105,6 @@ def _number(text: str, kinds: Kind, numbers: Numbers) -> Any:
         return int(whole[1])
     if not _PLAIN_NUMBER.fullmatch(plain):
         return None
-    return plain if Kind.DECIMAL in kinds else _fraction(numbers.is_exact, plain) if Kind.NUMBER in kinds else None
+    if Kind.DECIMAL in kinds:
+        return plain
+    return bounded_number(str(Decimal(plain))) if Kind.NUMBER in kinds else None  # `+.5` is not JSON

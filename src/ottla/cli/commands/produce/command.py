@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import cache
 
 import click
 
@@ -113,7 +115,8 @@ def produce(
     to max.request.size (100,000,000 bytes). --json reports counts, sizes and each partition's first and last offset.
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
-    the types of their fields. --registry alone implies --encode.
+    the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
+    with the schema that it names.
     """
     if key_separator == "":
         raise click.BadParameter("the separator must not be empty", param_hint="--key-separator")
@@ -155,18 +158,10 @@ def produce(
     if is_atomic and not (settings.transactional_id and settings.enable_idempotence and ACKS[settings.acks] == -1):
         raise click.UsageError("a transaction requires a non-empty id, --acks all and enable.idempotence=true")
 
-    registry = None
-    if schemas.key or schemas.value:
-        from ottla.cli.common.schema_registry import registry_client
-
-        registry = registry_client()
-
     async def work() -> int:
         source = reader
-        if registry is not None:  # first, so that a missing schema creates no topic
-            from ottla.cli.commands.produce.encoding import load_encoders
-
-            source = replace(reader, conversion=Conversion(key_fields, *await load_encoders(registry, topic, schemas)))
+        if schemas.key or schemas.value or form == "json":  # first, so that a missing schema creates no topic
+            source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
         sender = TopicSender(bootstrap, topic, settings)
         report = Report(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
         try:
@@ -182,6 +177,26 @@ def produce(
         return code_of(problem) if isinstance(problem, KafkaError) else FAILED
 
     run(work())
+
+
+async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool) -> Conversion:
+    """JSON input may name its own schemas, so it needs no subject, and the registry only if it does name one."""
+    from ottla.cli.commands.produce.encoding import NoSchema, load_encoder
+    from ottla.cli.commands.produce.replay import Replayer
+    from ottla.cli.common.schema_registry import registry_client, registry_url
+
+    connect, encoders, missing = cache(registry_client), {}, {}
+    for name, choice in (("key", schemas.key), ("value", schemas.value)):
+        if choice is not None:
+            try:
+                encoders[name] = await load_encoder(connect(), topic, name, choice, schemas.decimal_mark)
+            except NoSchema as error:
+                if not is_json or choice.subject is not None:
+                    raise
+                missing[name] = str(error)
+    prepared = {name: encoder.encoding for name, encoder in encoders.items()}
+    replayer = Replayer(connect, topic, schemas, prepared) if is_json and registry_url() else None
+    return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing)
 
 
 def _unescaped(text: str) -> bytes:

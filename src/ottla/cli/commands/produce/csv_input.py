@@ -21,6 +21,12 @@ _NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?")
 _TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
 
 
+class QuotedEmpty(str):
+    """The cell `""`. It is an empty string, whereas a cell with nothing in it has no value."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class CsvOptions:
     """How to read CSV. None stands for what the file shows."""
@@ -91,7 +97,7 @@ class _Table:
                 continue
             if declared := _SEPARATOR_LINE.fullmatch(line.removesuffix("\n")):
                 self._separator, self._is_guessed = self._separator or declared[1], False
-            elif line.strip(f'{SEPARATORS}" \n'):
+            elif line.strip(f'{SEPARATORS}" \n') or (self._columns and line == '""\n'):
                 break
         else:
             index = len(self._pending)
@@ -116,7 +122,8 @@ class _Table:
         reader = csv.reader(lines, delimiter=self._separator, skipinitialspace=bool(self._is_padded), strict=True)
         try:
             for cells in reader:
-                if row := self._row(cells, lines[self._number - first]):
+                text = "".join(lines[self._number - first : reader.line_num])
+                if row := self._row(self._with_quoted_empty(cells, text), text):
                     yield Row(self._where(), row, self._separator, self._dropped)
                 self._number = first + reader.line_num
         except csv.Error as error:
@@ -125,9 +132,24 @@ class _Table:
                 raise Refused(f'{self._where()}: {problem}; write a quote inside a quoted cell as ""') from None
             self._pending = lines[self._number - first :]
 
+    def _with_quoted_empty(self, cells: list[str], text: str) -> list[str]:
+        """The library does not say which cells were quoted, so find each in the row's text."""
+        if '""' not in text or "" not in cells:
+            return cells
+        position = 0
+        for index, cell in enumerate(cells):
+            while self._is_padded and text.startswith(" ", position):
+                position += 1
+            if text.startswith('"', position):
+                position += 2 + cell.count('"')
+                cells[index] = cell or QuotedEmpty()
+            position += len(cell) + 1
+        return cells
+
     def _row(self, cells: list[str], line: str) -> dict[str, str] | None:
         """Return None for an empty row or a header."""
-        if not any(map(str.strip, cells)):
+        is_empty_string = len(cells) == len(self._columns or ()) == 1 and isinstance(cells[0], QuotedEmpty)
+        if not (is_empty_string or any(map(str.strip, cells))):
             return None
         if self._columns is None:
             self._columns = _checked_names(cells, self._where())

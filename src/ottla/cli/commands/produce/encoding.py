@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.cli.commands.produce.cells import Numbers, convert, load_json
-from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
+from ottla.cli.commands.produce.cells import Numbers, convert
+from ottla.cli.commands.produce.csv_input import QuotedEmpty
+from ottla.cli.commands.produce.json_input import load_line
+from ottla.cli.commands.produce.options import SchemaChoice
 from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
@@ -24,9 +26,9 @@ class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match."""
 
     def __init__(self, encoding: Encoding, shape: Shape, decimal_mark: str | None) -> None:
-        self._encoding = encoding
+        self.encoding = encoding
         self._shape = shape
-        self._numbers = Numbers(decimal_mark, is_exact=encoding.schema.type is not SchemaType.PROTOBUF)
+        self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
 
     @property
@@ -36,7 +38,7 @@ class SchemaEncoder:
 
     def from_json(self, text: str) -> bytes:
         """Encode a JSON document."""
-        return self._encoding(load_json(text, self._numbers))
+        return self.encoding(load_line(text))
 
     def from_text(self, text: str) -> bytes:
         """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
@@ -46,14 +48,14 @@ class SchemaEncoder:
 
     def from_cell(self, text: str, separator: str) -> bytes:
         """Encode one cell as the whole key or value."""
-        return self._encoding(convert(text, self._shape.kinds, self._numbers._replace(separator=separator)))
+        return self.encoding(convert(text, self._shape, self._numbers._replace(separator=separator)))
 
     def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
         """Encode a record whose fields are the cells. None is null."""
         if self.is_scalar and len(cells) == 1:
             (cell,) = cells.values()
-            if not cell and Kind.NULL in self._shape.kinds:
-                return self._encoding(None)
+            if not _has_value(cell, self._shape) and Kind.NULL in self._shape.kinds:
+                return self.encoding(None)
             return self.from_cell(cell or "", separator)
         numbers = self._numbers._replace(separator=separator)
         record: dict[str, Any] = {}
@@ -63,19 +65,18 @@ class SchemaEncoder:
             if columns.setdefault(name, column) != column:
                 raise ValueError(f"the columns {shown(columns[name])} and {shown(column)} both match the field {name}")
             field = self._shape.fields.get(name) or _UNDECLARED
-            is_text = Kind.TEXT in field.kinds or not field.kinds
             try:
-                if text and (is_text or text.strip()):
-                    record[name] = convert(text, field.kinds, numbers)
+                if text is not None and _has_value(text, field):
+                    record[name] = convert(text, field, numbers)
                 elif Kind.NULL in field.kinds:
                     record[name] = None
                 elif not field.is_optional:
-                    if text is None or not is_text:
+                    if text is None or not _takes_text(field):
                         raise ValueError("the cell is empty, but the field has no default and cannot be null")
                     record[name] = ""
             except ValueError as error:
                 raise ValueError(f"column {shown(column)}: {error}") from None
-        return self._encoding(record)
+        return self.encoding(record)
 
     def _field_of(self, column: str) -> str:
         fields = self._shape.fields
@@ -88,19 +89,32 @@ class SchemaEncoder:
         return name or column
 
 
+def _takes_text(shape: Shape) -> bool:
+    return Kind.TEXT in shape.kinds or not shape.kinds
+
+
+def _has_value(cell: str | None, shape: Shape) -> bool:
+    if _takes_text(shape):
+        return bool(cell) or isinstance(cell, QuotedEmpty)
+    return bool(cell and cell.strip())
+
+
 @lru_cache(maxsize=4096)
 def _spelling(name: str) -> str:
     """The header `Order ID` matches the field `order_id` or `orderId`."""
     return "".join(filter(str.isalnum, name)).casefold() or name
 
 
-async def load_encoders(registry: RegistryClient, topic: str, schemas: SchemaOptions) -> list[SchemaEncoder | None]:
-    """Register or find the schemas for keys and for values. Raises `Refused`."""
+class NoSchema(Refused):
+    """The subject that the options select does not exist."""
+
+
+async def load_encoder(
+    registry: RegistryClient, topic: str, name: str, choice: SchemaChoice, decimal_mark: str | None
+) -> SchemaEncoder:
+    """Register or find the schema for "key" or "value". Raises `Refused`."""
     async with using(registry):
-        return [
-            choice and await _load_encoder(registry, topic, choice, schemas.decimal_mark, is_key=is_key)
-            for choice, is_key in ((schemas.key, True), (schemas.value, False))
-        ]
+        return await _load_encoder(registry, topic, choice, decimal_mark, is_key=name == "key")
 
 
 async def _load_encoder(
@@ -119,7 +133,9 @@ async def _load_encoder(
         if not error.is_not_found or schema is not None:
             raise
         flag = "--key-schema" if is_key else "--schema"
-        raise Refused(f"{str(error).rstrip('.')}; see `ottla schemas list`, or register one with {flag} FILE") from None
+        raise NoSchema(
+            f"{str(error).rstrip('.')}; see `ottla schemas list`, or register one with {flag} FILE"
+        ) from None
     if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
         raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
     return SchemaEncoder(encoding, await load_shape(registry, encoding.schema, subject, choice.message), decimal_mark)

@@ -3,43 +3,51 @@
 from __future__ import annotations
 
 import base64
-import json
-from collections.abc import Set
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused, warn
+from ottla.config.values import INT32_MAX
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Headers
+from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
+from ottla.schemas.model import SchemaType
+from ottla.schemas.wire import unframe
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}
+    | {"key_schema", "value_schema"}
 )
 _HEADER_FIELDS: Final = frozenset({"name", "value", "value_base64"})
 _MAX_WARNED_FIELDS: Final = 20
 _LIKELY_SECONDS: Final = range(10**9, 10**10)
 
 
+class WriterSchema(NamedTuple):
+    """What `consume --decode` prints as `key_schema` or `value_schema`. `id` is a number or a GUID."""
+
+    id: int | str
+    type: SchemaType
+    message: str | None
+    context: str | None
+
+
 @dataclass(slots=True)
-class _Number:
-    """A number as it was written; converting it to a float would change its digits."""
+class DecodedRecord(InputRecord):
+    """A record whose "key" or "value" is the JSON of a decoded value, if `schemas` has that name."""
 
-    text: str
-
-
-# Objects are parsed as tuples of pairs, which keeps duplicate names.
-_DECODER: Final = json.JSONDecoder(
-    parse_float=_Number, parse_int=_Number, parse_constant=_Number, object_pairs_hook=tuple
-)
-_ENCODER: Final = json.JSONEncoder(ensure_ascii=False)
+    schemas: Mapping[str, WriterSchema] = field(default_factory=dict)
 
 
 class JsonParser:
     """Parses lines. `key` and `partition` are defaults, and `headers` precede each record's own.
 
-    `encoded` names which of "key" and "value" get a schema, and so may come from `consume --decode`.
+    With `replays`, the schemas that a line names are kept. `encoded` names which of "key" and
+    "value" get a schema in any case.
     """
 
     def __init__(
@@ -50,23 +58,24 @@ class JsonParser:
         *,
         keep_partition: bool,
         encoded: Set[str] = frozenset(),
+        replays: bool = False,
     ) -> None:
         self._encoded = encoded
-        self._known = _RECORD_FIELDS | {f"{name}_schema" for name in encoded}
+        self._replays = replays
         self._key = key
         self._headers = headers
         self._partition = partition
         self._keep_partition = keep_partition
         self._warned: set[str] = set()
 
-    def parse(self, line: bytes, where: str) -> InputRecord | None:
+    def parse(self, line: bytes, where: str) -> DecodedRecord | None:
         """Return the record, or None for a blank line. Raises `Refused` for an invalid one."""
         if not line.strip():
             return None
         try:
-            return self._record(_DECODER.decode(line.decode()), where)
-        except json.JSONDecodeError as error:
-            reason = f"{error.msg} at column {error.colno}; expected one object per line"
+            return self._record(load_value(line.decode(), verbatim=True), where)
+        except InvalidJson as error:
+            reason = f"{error.reason}; expected one object per line"
         except UnicodeDecodeError:
             reason = "not UTF-8; set --encoding"
         except ValueError as error:
@@ -75,14 +84,12 @@ class JsonParser:
             reason = "nested too deeply"
         raise Refused(f"{where}: invalid JSON record ({reason})")
 
-    def _record(self, parsed: object, where: str) -> InputRecord:
+    def _record(self, parsed: object, where: str) -> DecodedRecord:
         fields = fields_of(parsed, "a record")
         if "value" not in fields and "value_base64" not in fields:  # a typo must not write a tombstone
             raise ValueError('it has no "value"; use null for a tombstone')
-        self._warn_unknown(fields, self._known, where)
-        for name in self._encoded:
-            if f"{name}_schema" in fields and name in fields:
-                fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
+        self._warn_unknown(fields, _RECORD_FIELDS, where)
+        schemas = self._take_schemas(fields, where)
         headers = fields.get("headers") or []
         if not isinstance(headers, list):
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
@@ -91,14 +98,35 @@ class JsonParser:
         if timestamp_ms is not None and timestamp_ms in _LIKELY_SECONDS and "timestamp_ms" not in self._warned:
             self._warned.add("timestamp_ms")
             warn(f"{where}: timestamp_ms {timestamp_ms} is in 1970, so retention may delete the record; is it seconds?")
-        return InputRecord(
+        record = DecodedRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,
             _bytes(fields, "value"),
             (*self._headers, *(self._header(header, where) for header in headers)),
             self._partition if partition is None else partition,
             None if timestamp_ms == NO_TIMESTAMP_MS else timestamp_ms,
+            schemas,
         )
+        for name, data in (("key", record.key), ("value", record.value)):
+            if name in self._encoded and f"{name}_error" in fields and _names_schema(data, record.headers, name):
+                raise ValueError(f"the {name} was not decoded, so it cannot be encoded; copy it without a schema")
+        return record
+
+    def _take_schemas(self, fields: dict[str, object], where: str) -> dict[str, WriterSchema]:
+        schemas: dict[str, WriterSchema] = {}
+        for name in ("key", "value"):
+            label = f"{name}_schema"
+            if name not in fields or fields.get(label) is None:
+                continue
+            if self._replays:
+                schemas[name] = _writer_schema(fields[label], f'"{label}"')
+                fields[name] = compact(fields[name])  # a decoded string is a value, not the text of a document
+            elif label not in self._warned:
+                self._warned.add(label)
+                warn(
+                    f"{where}: the {name} is sent as JSON, not with the schema in {label}; set --registry to encode it"
+                )
+        return schemas
 
     def _header(self, parsed: object, where: str) -> tuple[str, bytes | None]:
         fields = fields_of(parsed, "a header")
@@ -117,44 +145,45 @@ class JsonParser:
             warn(f"{where}: ignoring unknown fields {names}; expected {', '.join(sorted(known))}")
 
 
-def parse_exactly(data: bytes) -> object:
-    """Parse JSON so that `compact` gives back the same numbers and fields. Raises `ValueError`."""
-    return parse_json(_DECODER, data.decode())
-
-
-def parse_json(decoder: json.JSONDecoder, text: str) -> Any:
-    """Parse a key or value. Raises `ValueError`, with a message for the user."""
+def load_line(text: str, *, verbatim: bool = False) -> Any:
+    """Like `load_value`, with a hint for the usual cause of invalid JSON."""
     try:
-        return decoder.decode(text)
-    except json.JSONDecodeError as error:
-        line = f"line {error.lineno}, " * (error.lineno > 1)
-        hint = "" if "\n" in text else "; each document must be alone on one line"
-        raise ValueError(f"invalid JSON ({error.msg} at {line}column {error.colno}){hint}") from None
-    except RecursionError:
-        raise ValueError("invalid JSON (nested too deeply)") from None
+        return load_value(text, verbatim=verbatim)
+    except InvalidJson as error:
+        if "\n" in text:
+            raise
+        raise ValueError(f"{error}; each document must be alone on one line") from None
 
 
 def fields_of(parsed: object, what: str) -> dict[str, object]:
     """Return the fields of a parsed object. Raises `ValueError` for any other value, or a duplicate name."""
-    if not isinstance(parsed, tuple):
+    if not isinstance(parsed, dict):
         raise ValueError(f"{what} must be an object")
-    fields: dict[str, object] = {}
-    for name, value in parsed:
-        if name in fields:
-            raise ValueError(f'duplicate field "{name}"')
-        fields[name] = value
-    return fields
+    if isinstance(parsed, Repeating):
+        parsed.refuse()
+    return parsed
+
+
+def _writer_schema(parsed: object, what: str) -> WriterSchema:
+    fields = fields_of(parsed, what)
+    guid, kind, message, context = map(fields.get, ("id", "type", "message", "context"))
+    schema_id = str(UUID(guid)) if isinstance(guid, str) else _integer(fields, "id", 1, INT32_MAX)
+    if schema_id is None or kind not in list(SchemaType):
+        raise ValueError(f'{what} needs an "id", and one of {", ".join(SchemaType)} as its "type"')
+    if not (isinstance(message, str | None) and isinstance(context, str | None)):
+        raise ValueError(f'the "message" and "context" of {what} must be strings')
+    return WriterSchema(schema_id, SchemaType(str(kind)), message, context)
+
+
+def _names_schema(data: bytes | None, headers: Headers, name: str) -> bool:
+    return data is not None and unframe(data, headers, is_key=name == "key") is not None
 
 
 def _integer(fields: dict[str, object], name: str, minimum: int, maximum: int) -> int | None:
     value = fields.get(name)
     if value is None:
         return None
-    if (
-        isinstance(value, _Number)
-        and value.text.removeprefix("-").isdecimal()
-        and minimum <= int(value.text) <= maximum
-    ):
+    if isinstance(value, Number) and value.text.removeprefix("-").isdecimal() and minimum <= int(value.text) <= maximum:
         return int(value.text)
     raise ValueError(f'"{name}" must be an integer from {minimum} to {maximum}, got {compact(value)[:40]}')
 
@@ -173,14 +202,3 @@ def _bytes(fields: dict[str, object], name: str) -> bytes | None:
     if value is None:
         return None
     return value.encode() if isinstance(value, str) else compact(value).encode("utf-8", "backslashreplace")
-
-
-def compact(value: object) -> str:
-    """Print what `parse_exactly` returns, or a part of it."""
-    if isinstance(value, _Number):
-        return value.text
-    if isinstance(value, list):
-        return "[" + ",".join([compact(item) for item in value]) + "]"
-    if isinstance(value, tuple):
-        return "{" + ",".join([f"{compact(name)}:{compact(item)}" for name, item in value]) + "}"
-    return _ENCODER.encode(value)

@@ -7,10 +7,10 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, TypeVar
 
 from ottla.cli.commands.produce.csv_input import CsvOptions, Row, read_rows
-from ottla.cli.commands.produce.json_input import JsonParser
+from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_whole
@@ -19,6 +19,9 @@ from ottla.records.record import Headers
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
+_RECORDS_AHEAD: Final = 100
+
+R = TypeVar("R", bound=InputRecord)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,18 +68,25 @@ class InputReader:
             async for rows in read_rows(stream, source, max_bytes, self.encoding, self.csv):
                 yield map(self._parse_row, rows)
             return
-        parse = self._parse_line
-        if self.form == "json":
-            encoded = set() if self.conversion is None else self.conversion.encoded
-            parse = JsonParser(
-                self.key, self.headers, self.partition, keep_partition=self.keep_partition, encoded=encoded
-            ).parse
+        conversion = self.conversion or Conversion()
+        parser = JsonParser(
+            self.key,
+            self.headers,
+            self.partition,
+            keep_partition=self.keep_partition,
+            encoded=conversion.encoded,
+            replays=conversion.replayer is not None,
+        )
         expects_nul = b"\0" in (self.key_separator or b"")
         number = 1
         async for lines in read_lines(
             stream, source, max_bytes, delimiter=self.delimiter, encoding=self.encoding, expects_nul=expects_nul
         ):
-            yield self._converted(_parse_lazily(parse, lines, source, number))
+            if self.form == "json":
+                async for records in _replayed(_parse_lazily(parser.parse, lines, source, number), conversion):
+                    yield records
+            else:
+                yield self._converted(_parse_lazily(self._parse_line, lines, source, number))
             number += len(lines)
 
     def _converted(self, records: Iterable[InputRecord]) -> Iterable[InputRecord]:
@@ -100,9 +110,24 @@ class InputReader:
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
 
 
+async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) -> AsyncIterator[list[InputRecord]]:
+    """Convert ahead of sending, since a record may need a request to the registry."""
+    ready: list[InputRecord] = []
+    try:
+        for record in records:
+            ready.append(await conversion.replay(record))
+            if len(ready) == _RECORDS_AHEAD:
+                yield ready
+                ready = []
+    except Refused:
+        yield ready
+        raise
+    yield ready
+
+
 def _parse_lazily(
-    parse: Callable[[bytes, str], InputRecord | None], lines: list[bytes], source: str, first_number: int
-) -> Iterator[InputRecord]:
+    parse: Callable[[bytes, str], R | None], lines: list[bytes], source: str, first_number: int
+) -> Iterator[R]:
     """Parse on demand, so that the lines before an invalid one are sent."""
     for number, line in enumerate(lines, first_number):
         if (record := parse(line, f"{source}, line {number}")) is not None:

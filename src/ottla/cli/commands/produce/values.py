@@ -3,28 +3,37 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from ottla.cli.commands.produce.json_input import compact, fields_of, parse_exactly
+from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.output import Refused
+from ottla.records.record import Headers
+from ottla.schemas.json_text import compact
+from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
     from ottla.cli.commands.produce.csv_input import Row
     from ottla.cli.commands.produce.encoding import SchemaEncoder
+    from ottla.cli.commands.produce.replay import Replayer
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """The fields that make up the key, and the schemas. Each method raises `Refused` for input that does not fit."""
+    """The fields that make up the key, and the schemas. Each method raises `Refused` for input that does not fit.
+
+    `missing` has the reason why "key" or "value" can be encoded only if the input names its schema.
+    """
 
     key_fields: Sequence[str] = ()
     key_encoder: SchemaEncoder | None = None
     value_encoder: SchemaEncoder | None = None
+    replayer: Replayer | None = None
+    missing: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def reads_values(self) -> bool:
@@ -34,20 +43,42 @@ class Conversion:
     @property
     def encoded(self) -> set[str]:
         """Which of "key" and "value" have a schema."""
-        return {name for name, encoder in (("key", self.key_encoder), ("value", self.value_encoder)) if encoder}
+        encoders = {"key": self.key_encoder, "value": self.value_encoder}
+        return {name for name, encoder in encoders.items() if encoder or name in self.missing}
 
-    def apply(self, record: InputRecord) -> InputRecord:
-        """Convert a record whose key and value are text."""
+    def apply(self, record: InputRecord, decoded: Container[str] = ()) -> InputRecord:
+        """Convert a record whose key and value are text, except for those that are `decoded`."""
         try:
             if self.key_fields:
-                record.key = self._key_of_document(record)
-            elif self.key_encoder is not None and record.key is not None:
+                record.key = self._key_of_document(record, decoded)
+            elif self.key_encoder is not None and record.key is not None and "key" not in decoded:
                 record.key = _encode("key", self.key_encoder, record.key)
-            if self.value_encoder is not None and record.value is not None:
+            if self.value_encoder is not None and record.value is not None and "value" not in decoded:
                 record.value = _encode("value", self.value_encoder, record.value)
         except (ValueError, RecursionError) as error:
             raise _refused(record.where, error) from None
         return self._without_schema_headers(record)
+
+    async def replay(self, record: DecodedRecord) -> InputRecord:
+        """Like `apply`, but what names its schema is encoded with that."""
+        schemas = dict(record.schemas)
+        if self.key_fields and record.value is not None:
+            schemas.pop("key", None)
+        self.apply(record, schemas)
+        for name, reason in self.missing.items():
+            if name not in schemas and getattr(record, name) is not None:
+                raise Refused(f"{record.where}: {reason}")
+        for name, writer in schemas.items():
+            assert self.replayer is not None
+            try:
+                data, header = await self.replayer.encode(name, getattr(record, name).decode(), writer)
+            except ValueError as error:
+                raise Refused(f"{record.where}: the {name} does not match its schema: {error}") from None
+            except Refused as error:
+                raise type(error)(f"{record.where}: {error}") from None
+            setattr(record, name, data)
+            record.headers = (*_without(record.headers, [name]), *([header] if header else []))
+        return record
 
     def apply_row(self, row: Row, record: InputRecord, null: str | None) -> InputRecord:
         """Give a record the row as its value. Without a schema, that is a JSON object of strings."""
@@ -75,34 +106,38 @@ class Conversion:
             return self.key_encoder.from_row(chosen, separator)
         return (_ENCODER.encode(chosen) if len(chosen) > 1 else str(*chosen.values())).encode()
 
-    def _key_of_document(self, record: InputRecord) -> bytes | None:
+    def _key_of_document(self, record: InputRecord, decoded: Container[str]) -> bytes | None:
         if record.value is None:  # a tombstone has no fields, but may have come with its key
             if record.key is None:
                 raise ValueError("a null value has no field to take the key from")
-            return record.key if self.key_encoder is None else _encode("key", self.key_encoder, record.key)
-        document = parse_exactly(record.value)
+            if self.key_encoder is None or "key" in decoded:
+                return record.key
+            return _encode("key", self.key_encoder, record.key)
+        document = load_line(record.value.decode(), verbatim=True)
         names = [path.rpartition(".")[2] for path in self.key_fields]
-        chosen = tuple(
-            (name if names.count(name) == 1 else path, _field(document, path))
+        chosen = {
+            name if names.count(name) == 1 else path: _field(document, path)
             for name, path in zip(names, self.key_fields, strict=True)
-        )
-        first = chosen[0][1]
+        }
+        first = next(iter(chosen.values()))
         if len(chosen) == 1 and first is None:
             return None
-        is_bare = len(chosen) == 1 and (not self.key_encoder or self.key_encoder.is_scalar or isinstance(first, tuple))
+        is_bare = len(chosen) == 1 and (not self.key_encoder or self.key_encoder.is_scalar or isinstance(first, dict))
         text = compact(chosen) if not is_bare else first if isinstance(first, str) else compact(first)
         if self.key_encoder is None:
             return text.encode()
         return self.key_encoder.from_cell(text, ",") if self.key_encoder.is_scalar else self.key_encoder.from_json(text)
 
     def _without_schema_headers(self, record: InputRecord) -> InputRecord:
-        """A copied header that names the former schema would take precedence over the new prefix."""
-        if record.headers and (self.key_encoder or self.value_encoder):
-            from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
-
-            stale = (self.key_encoder and KEY_HEADER, self.value_encoder and VALUE_HEADER)
-            record.headers = tuple(header for header in record.headers if header[0] not in stale)
+        if record.headers:
+            record.headers = _without(record.headers, self.encoded)
         return record
+
+
+def _without(headers: Headers, names: Iterable[str]) -> Headers:
+    """Drop the headers that name the former schema of "key" or "value", which would override the new prefix."""
+    stale = [KEY_HEADER if name == "key" else VALUE_HEADER for name in names]
+    return tuple(header for header in headers if header[0] not in stale)
 
 
 def _encode(name: str, encoder: SchemaEncoder, data: bytes) -> bytes:
@@ -131,7 +166,7 @@ def _field(document: object, path: str) -> object:
     fields = fields_of(document, "with --key-field, the value")
     while path not in fields:
         step, _, rest = path.partition(".")
-        if not (rest and isinstance(fields.get(step), tuple)):
+        if not (rest and isinstance(fields.get(step), dict)):
             raise ValueError(f"there is no field {path!r} for the key; found {', '.join(list(fields)[:50]) or 'none'}")
         fields, path = fields_of(fields[step], step), rest
     return fields[path]

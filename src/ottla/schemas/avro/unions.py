@@ -1,0 +1,212 @@
+"""Decides which branch of a union a value belongs to. The decoder asks the same code whether it must name a branch.
+
+A plain value takes the first branch that holds it, among those that would change it least. JSON may instead name the
+branch, as in `{"Deleted": {"id": 7}}`, and must do so where the plain value could mean two things.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+from ottla.schemas.avro.scalars import Form, Output, Writer, WrongType, expected, label, long_bytes
+from ottla.schemas.json_text import Number, exact, shortened
+from ottla.schemas.mismatch import Mismatch
+
+RECORDS: Final = ("record", "error")
+_CONTAINERS: Final = (Mapping, list, tuple)
+# The types that hold a value without converting it.
+_EXACT: Final[dict[type, tuple[str, ...]]] = {
+    type(None): ("null",),
+    bool: ("boolean",),
+    int: ("int", "long"),
+    float: ("double",),
+    Number: ("double",),
+    str: ("string", "enum"),
+    bytes: ("bytes", "fixed"),
+    list: ("array",),
+    dict: (*RECORDS, "map"),
+}
+
+
+class BranchRecord(dict[str, Any]):
+    """A decoded record that remembers its type's full name, so that it is encoded as the same branch again."""
+
+    name = ""
+
+
+class Ambiguous(Mismatch):
+    """The value fits in more than one way. That is no reason to try another branch of an enclosing union."""
+
+
+class _Branch(NamedTuple):
+    type: Any
+    prefix: bytes
+    write: Writer
+    fields: frozenset[str] | None
+
+
+class _Reading(NamedTuple):
+    """A way in which a value fits, with its encoding or the ambiguity further inside it."""
+
+    branch: _Branch
+    is_named: bool
+    result: bytes | Ambiguous
+
+
+class Union:
+    """One union, for values in one form."""
+
+    def __init__(self, type_: Any, form: Form, writer_of: Callable[[Any], Writer]) -> None:
+        self._type = type_
+        self._form = form
+        self._branches = [
+            _Branch(each, long_bytes(index), writer_of(each), _field_names(each))
+            for index, each in enumerate(type_.schemas)
+        ]
+        self._by_name: dict[str, list[_Branch]] = {}
+        for branch in self._branches:
+            self._by_name.setdefault(branch.type.props.get("name", branch.type.type), []).append(branch)
+        self._by_name |= {label(branch.type): [branch] for branch in self._branches}
+        self._ranked: dict[type, Sequence[_Branch]] = {}
+        self.has_several_objects = sum(each.type in _EXACT[dict] for each in type_.schemas) > 1
+
+    def write(self, out: Output, value: Any, depth: int) -> None:
+        """A `Writer`."""
+        plain = self._ranked.get(type(value), ())
+        if len(plain) != 1 or isinstance(value, dict | tuple):
+            plain = self._candidates(value)
+            if len(plain) != 1 or self._named(value)[0]:
+                result = self._choose(out, value, depth).result
+                if isinstance(result, Ambiguous):
+                    raise result
+                out += result
+                return
+        _, prefix, write, _ = plain[0]
+        out += prefix
+        try:
+            write(out, value, depth)
+        except WrongType as error:
+            raise error if error.path else expected(self._type, value) from None
+
+    def selects(self, out: Output, value: Any, branch: Any, depth: int = 0) -> bool:
+        """Return whether a plain value of the type `branch` would be written as that branch."""
+        plain = self._candidates(value)
+        if len(plain) == 1 and not self._named(value)[0]:
+            return plain[0].type is branch
+        try:
+            reading = self._choose(out, value, depth)
+        except Mismatch:
+            return False
+        return reading.branch.type is branch and not reading.is_named
+
+    def _candidates(self, value: Any) -> Sequence[_Branch]:
+        """Return the branches that may hold a plain value, the preferred one first."""
+        ranked = self._rank(type(value))
+        if len(ranked) > 1 and isinstance(value, dict):
+            return [each for each in ranked if each.fields is None or each.fields.issuperset(value)] or ranked
+        if len(ranked) > 1 and isinstance(value, Number) and exact(value) != exact(float(value)):
+            return self._rank(Decimal)  # a double would lose digits
+        return ranked
+
+    def _rank(self, kind: type) -> Sequence[_Branch]:
+        if kind not in self._ranked:
+            unchanged = _EXACT.get(dict if issubclass(kind, Mapping) else kind, ())
+            if issubclass(kind, Mapping | list | None):
+                ranked = [each for each in self._branches if each.type.type in (unchanged or _EXACT[list])]
+            else:
+                ranked = [each for each in self._branches if each.type.type != "null"]
+                if self._form is not Form.DEFAULT:  # which belongs to the first branch that holds it
+                    ranked.sort(key=lambda each: _conversion(each.type, unchanged))
+            self._ranked[kind] = ranked
+        return self._ranked[kind]
+
+    def _named(self, value: Any) -> tuple[Sequence[_Branch], Any]:
+        """Return the branches that a value may be naming, and its content in that case."""
+        name, content = None, value
+        if self._form is Form.JSON and isinstance(value, dict) and len(value) == 1:
+            ((name, content),) = value.items()
+        elif self._form is Form.PYTHON and isinstance(value, tuple) and len(value) == 2:
+            name, content = value
+        elif isinstance(value, BranchRecord):
+            name = value.name
+        return self._by_name.get(name, ()) if isinstance(name, str) else (), content
+
+    def _choose(self, out: Output, value: Any, depth: int) -> _Reading:
+        """Raises `Mismatch` if the value fits no branch, or several."""
+        if not isinstance(value, _CONTAINERS):
+            outcome = self._examine(out, value, depth)
+        else:
+            if out.choices is None:
+                out.choices = {}
+            key = id(self), id(value)
+            if key not in out.choices:
+                out.choices[key] = self._examine(out, value, depth), value  # keeping the value keeps its id unique
+            outcome = out.choices[key][0]
+            if self._form is Form.DEFAULT and isinstance(outcome, _Reading) and isinstance(outcome.result, bytes):
+                out.allowance -= len(outcome.result)
+        if isinstance(outcome, Mismatch):
+            raise outcome
+        return outcome
+
+    def _examine(self, out: Output, value: Any, depth: int) -> _Reading | Mismatch:
+        errors: list[Mismatch] = []
+        plain: list[_Reading] = []
+        named: list[_Reading] = []
+        branches, content = self._named(value)
+        for branch in branches:
+            named += _attempt(out, branch, True, content, depth, errors)
+        if named and self._form is not Form.JSON:
+            return named[0]
+        for branch in self._candidates(value):
+            if not plain or (self._form is Form.JSON and _is_rival(plain[0].branch, branch, value)):
+                plain += _attempt(out, branch, False, value, depth, errors)
+        if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
+            return named[0]  # there is no other way to write that, whereas the plain reading can be named
+        if len(readings := plain + named) > 1:
+            return _ambiguity(readings)
+        if readings:
+            return readings[0]
+        telling = [error for error in errors if error.path or not isinstance(error, WrongType)]
+        return max(telling, key=lambda error: len(error.path)) if telling else expected(self._type, value)
+
+
+def _field_names(type_: Any) -> frozenset[str] | None:
+    return frozenset(field.name for field in type_.fields) if type_.type in RECORDS else None
+
+
+def _conversion(branch: Any, unchanged: tuple[str, ...]) -> int:
+    """Rank a branch by how much it would change a value."""
+    if "logicalType" in branch.props:
+        return 1
+    return 0 if branch.type in unchanged else 3 if branch.type == "float" else 2
+
+
+def _is_rival(first: _Branch, later: _Branch, value: Any) -> bool:
+    """Named types of one kind differ in meaning alone. Only a record that is given in full beats one that is not."""
+    if first.fields is not None and later.fields is not None:
+        return len(first.fields) > len(value) or len(later.fields) == len(value)
+    return bool(first.type.type == later.type.type)
+
+
+def _attempt(
+    out: Output, branch: _Branch, is_named: bool, value: Any, depth: int, errors: list[Mismatch]
+) -> list[_Reading]:
+    """Return the reading if the value fits, and otherwise add to `errors`. Either way, nothing stays written."""
+    start = len(out)
+    try:
+        branch.write(out, value, depth)
+        return [_Reading(branch, is_named, branch.prefix + out[start:])]
+    except Ambiguous as error:
+        return [_Reading(branch, is_named, error)]
+    except Mismatch as error:
+        errors.append(error)
+        return []
+    finally:
+        del out[start:]
+
+
+def _ambiguity(readings: Sequence[_Reading]) -> Ambiguous:
+    names = [shortened(label(reading.branch.type)) for reading in readings[:5]]
+    return Ambiguous(f'the value could be {" or ".join(names)}; name the branch, as in {{"{names[0]}": ...}}')

@@ -1,0 +1,268 @@
+"""Builds messages from dicts.
+
+Each message type is turned into a function once. It checks a value and returns the arguments for the message's
+constructor, so that the library sets all fields in one call.
+"""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from google.protobuf import json_format, message_factory
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.message import Message
+
+from ottla.schemas.mismatch import Mismatch
+from ottla.schemas.model import InvalidValue
+from ottla.schemas.protobuf.scalars import is_repeated, scalar_converter, unexpected
+from ottla.schemas.protobuf.values import (
+    CONVERSION_ERRORS,
+    DURATION,
+    STRUCT,
+    TIMESTAMP,
+    WELL_KNOWN,
+    WRAPPERS,
+    map_entry,
+)
+
+MAX_MESSAGE_DEPTH: Final = 100
+"""The nesting that Protobuf's parsers accept."""
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_USUAL_TYPES: Final[dict[int, type]] = {  # not a 32-bit float, whose overflow the library turns into infinity
+    FieldDescriptor.CPPTYPE_BOOL: bool,
+    FieldDescriptor.CPPTYPE_DOUBLE: float,
+    FieldDescriptor.CPPTYPE_STRING: str,
+    **dict.fromkeys((FieldDescriptor.CPPTYPE_INT32, FieldDescriptor.CPPTYPE_UINT32), int),
+    **dict.fromkeys((FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64), int),
+}
+
+_Converter: TypeAlias = Callable[[Any, int], Any]
+"""Checks a value that is nested so many messages deep, and returns what the library takes. Raises `Mismatch`."""
+
+
+class _Field(NamedTuple):
+    name: str
+    convert: _Converter
+    rivals: tuple[str, ...]
+    """The other spellings of its name, and the names of the other members of its oneof."""
+    holds_null: bool
+
+
+class Encoder:
+    """The converters of one schema's messages, for Python's values or for JSON's. Threads may share it.
+
+    A value of its field's usual type is left to the library's checks. Those name no field, so after a failure an
+    encoder that `checks_all` repeats the work.
+    """
+
+    def __init__(self, *, from_json: bool, checks_all: bool = False) -> None:
+        self._from_json = from_json
+        self._thorough = None if checks_all else Encoder(from_json=from_json, checks_all=True)
+        self._builders: dict[Descriptor, _Converter] = {}
+        self._converters: dict[Descriptor, _Converter] = {}
+
+    def build(self, descriptor: Any, value: Any) -> Message:
+        """Invert `read_message`. Raises `InvalidValue`, which names the field."""
+        try:
+            message: Message = self._builder(descriptor)(value, 1)
+        except Mismatch as error:
+            raise error.public(descriptor.name) from None
+        except InvalidValue:
+            raise
+        except CONVERSION_ERRORS as error:
+            if self._thorough is not None:
+                return self._thorough.build(descriptor, value)
+            raise InvalidValue(f"the value is nested too deeply: {error}") from None  # the library copies by parsing
+        return message
+
+    def _builder(self, descriptor: Descriptor) -> _Converter:
+        """Return a converter whose result is always a message."""
+        if descriptor not in self._builders:
+            kind, convert = message_factory.GetMessageClass(descriptor), self._converter(descriptor)
+            self._builders[descriptor] = lambda value, depth: (
+                kind(**made) if type(made := convert(value, depth)) is dict else made
+            )
+        return self._builders[descriptor]
+
+    def _converter(self, descriptor: Descriptor) -> _Converter:
+        """Return a converter whose result is a message, or the arguments for one."""
+        if descriptor not in self._converters:
+            convert = self._plain(descriptor)
+            if descriptor.extension_ranges:
+                convert = _with_extensions(descriptor, convert)
+            elif descriptor.file.name == WRAPPERS:
+                convert = _wrapper(scalar_converter(descriptor.fields[0], self._from_json), convert)
+            elif descriptor.file.name in WELL_KNOWN:
+                convert = _well_known(descriptor, convert)
+            self._converters[descriptor] = convert
+        return self._converters[descriptor]
+
+    def _plain(self, descriptor: Descriptor) -> _Converter:
+        fields: dict[str, _Field] = {}  # filled on first use, since a message may contain itself
+        usual_type = {field.name: self._usual_type(field) for field in descriptor.fields if _stands_alone(field)}.get
+
+        def convert(values: Any, depth: int) -> dict[str, Any]:
+            if depth > MAX_MESSAGE_DEPTH:
+                raise InvalidValue(f"the value is nested more than {MAX_MESSAGE_DEPTH} deep")
+            if type(values) is not dict and not isinstance(values, Mapping):
+                raise unexpected(f"an object with the fields of {descriptor.full_name}", values)
+            if not fields:
+                fields.update(self._fields(descriptor))
+            arguments = {}
+            depth += 1
+            for given, value in values.items():
+                if type(value) is usual_type(given):
+                    arguments[given] = value
+                    continue
+                try:
+                    name, convert_field, rivals, holds_null = fields[given]
+                except KeyError:
+                    raise Mismatch(f"{descriptor.full_name} has no field {reprlib.repr(given)}") from None
+                if value is None and not holds_null:
+                    continue
+                for rival in rivals:
+                    if rival in values and (values[rival] is not None or fields[rival].holds_null):
+                        first, second = (each for each in values if each in (given, rival))
+                        raise Mismatch(f"only one of {first} and {second} may be set")
+                try:
+                    arguments[name] = convert_field(value, depth)
+                except Mismatch as error:
+                    raise error.inside(given) from None
+            return arguments
+
+        return convert
+
+    def _usual_type(self, field: FieldDescriptor) -> type | None:
+        if self._thorough is None:
+            return None
+        return bytes if field.type == FieldDescriptor.TYPE_BYTES else _USUAL_TYPES.get(field.cpp_type)
+
+    def _fields(self, descriptor: Descriptor) -> dict[str, _Field]:
+        """Accept a field's name, its JSON name, or an extension's full name in brackets."""
+        found = {field.json_name: field for field in descriptor.fields} | dict(descriptor.fields_by_name)
+        found |= _extensions(descriptor)
+        groups: dict[object, list[str]] = {}
+        for given, field in found.items():
+            groups.setdefault(field.containing_oneof or field, []).append(given)
+        return {
+            given: _Field(
+                given if field.is_extension else field.name,
+                self._field(field),
+                tuple(other for other in groups[field.containing_oneof or field] if other != given),
+                _holds_null(field),
+            )
+            for given, field in found.items()
+        }
+
+    def _field(self, field: FieldDescriptor) -> _Converter:
+        if entry := map_entry(field):
+            key, value = entry.fields
+            convert = self._builder(value.message_type) if value.message_type else self._single(value)
+            return _map(self._single(key), convert)
+        return _list(self._single(field), self._usual_type(field)) if is_repeated(field) else self._single(field)
+
+    def _single(self, field: FieldDescriptor) -> _Converter:
+        if field.message_type is None:
+            return scalar_converter(field, self._from_json)
+        return (self._builder if field.is_extension else self._converter)(field.message_type)
+
+
+def _extensions(descriptor: Descriptor) -> dict[str, FieldDescriptor]:
+    return {f"[{field.full_name}]": field for field in descriptor.file.pool.FindAllExtensions(descriptor)}
+
+
+def _stands_alone(field: FieldDescriptor) -> bool:
+    return not is_repeated(field) and (field.containing_oneof is None or len(field.containing_oneof.fields) == 1)
+
+
+def _holds_null(field: FieldDescriptor) -> bool:
+    kind = field.message_type or field.enum_type
+    names = ("google.protobuf.Value", "google.protobuf.NullValue")
+    return kind is not None and kind.full_name in names and not is_repeated(field)
+
+
+def _list(convert_item: _Converter, usual_type: type | None) -> _Converter:
+    def convert(values: Any, depth: int) -> list[Any]:
+        if not isinstance(values, list | tuple):
+            raise unexpected("a list", values)
+        items: list[Any] = []
+        try:
+            for value in values:
+                items.append(value if type(value) is usual_type else convert_item(value, depth))
+        except Mismatch as error:
+            raise error.inside(len(items)) from None
+        return items
+
+    return convert
+
+
+def _map(convert_key: _Converter, convert_value: _Converter) -> _Converter:
+    def convert(values: Any, depth: int) -> dict[Any, Any]:
+        if type(values) is not dict and not isinstance(values, Mapping):
+            raise unexpected("an object", values)
+        entries = {}
+        for given, value in values.items():
+            try:
+                key = convert_key(given, depth)
+            except Mismatch as error:
+                raise Mismatch(f"for a key, {error.problem}") from None
+            if key in entries:
+                raise Mismatch(f"the key {reprlib.repr(key)} is given in two spellings")
+            try:
+                entries[key] = convert_value(value, depth + 1)
+            except Mismatch as error:
+                raise error.inside(str(given)) from None
+        return entries
+
+    return convert
+
+
+def _with_extensions(descriptor: Descriptor, plain: _Converter) -> _Converter:
+    """A constructor takes no extensions."""
+    kind, extensions = message_factory.GetMessageClass(descriptor), _extensions(descriptor)
+
+    def convert(values: Any, depth: int) -> Any:
+        arguments = plain(values, depth)
+        extended = [(field, arguments.pop(name)) for name, field in extensions.items() if name in arguments]
+        message: Any = kind(**arguments)
+        for field, value in extended:
+            if is_repeated(field):
+                message.Extensions[field].extend(value)
+            elif field.message_type is None:
+                message.Extensions[field] = value
+            else:
+                message.Extensions[field].SetInParent()
+                message.Extensions[field].MergeFrom(value)
+        return message
+
+    return convert
+
+
+def _wrapper(scalar: _Converter, plain: _Converter) -> _Converter:
+    return lambda value, depth: plain(value, depth) if isinstance(value, Mapping) else {"value": scalar(value, depth)}
+
+
+def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
+    kind, file, pool = message_factory.GetMessageClass(descriptor), descriptor.file.name, descriptor.file.pool
+
+    def convert(value: Any, depth: int) -> Any:
+        if file == TIMESTAMP and isinstance(value, datetime):
+            elapsed = (value.replace(tzinfo=UTC) if value.utcoffset() is None else value) - _EPOCH
+            return {"seconds": elapsed.days * 86_400 + elapsed.seconds, "nanos": elapsed.microseconds * 1000}
+        if isinstance(value, Mapping) and file != STRUCT and "@type" not in value:
+            return plain(value, depth)
+        message: Any = kind()
+        try:
+            if file == DURATION and isinstance(value, timedelta):
+                message.FromTimedelta(value)
+            else:
+                json_format.ParseDict(value, message, descriptor_pool=pool)
+        except (*CONVERSION_ERRORS, AttributeError, KeyError) as error:
+            raise unexpected(f"a {descriptor.full_name} ({str(error)[:200]})", value) from None
+        return message
+
+    return convert
