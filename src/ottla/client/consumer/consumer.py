@@ -398,7 +398,8 @@ class Consumer:
         state = self._subscription.state(partition)
         self._collector.forget(state)
         state.seek(target.offset, target.leader_epoch)
-        state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
+        if not state.is_pinned:
+            state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
         self._fetcher.kick_soon()
 
     def seek_to_beginning(self, *partitions: Partitions) -> None:

@@ -174,6 +174,8 @@ class Fetcher:
         topic_id = self._cluster.topics[state.partition.topic].topic_id
         if topic_id in (state.topic_id, ZERO_TOPIC_ID):
             return True
+        if state.is_pinned:
+            return not state.has_position
         if state.topic_id == ZERO_TOPIC_ID or not state.has_position:
             state.topic_id = topic_id
         elif state.is_drained:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
 
 from ottla.client.cluster import Cluster
 from ottla.client.consumer.subscription import PartitionState, Subscription
@@ -17,7 +18,7 @@ from ottla.client.group.classic import ClassicMembership
 from ottla.client.group.consumer import ConsumerMembership
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import CLASSIC, Committed, GroupSettings, Membership, RebalanceListener
+from ottla.client.group.membership import CLASSIC, Committed, GroupSettings, Membership, Partitions, RebalanceListener
 from ottla.client.group.offsets import (
     NON_MEMBER,
     GroupMetadata,
@@ -25,6 +26,7 @@ from ottla.client.group.offsets import (
     OffsetAndMetadata,
     commit_offsets,
     fetch_committed,
+    topic_id_of,
 )
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
@@ -35,15 +37,20 @@ from ottla.errors import (
     StaleMemberEpoch,
     UnknownMemberId,
 )
-from ottla.model import TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, TopicPartition
 
 _log = logging.getLogger(__name__)
 
 STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member's epoch or generation advances while it is in flight."""
 
-Owners = Mapping[TopicPartition, PartitionState]
-"""The states of the partitions that a commit was made for. A partition gets a new one whenever it is assigned."""
+
+class Commit(NamedTuple):
+    """Offsets, and whose they were when the commit was requested. A partition gets a new state with each assignment."""
+
+    offsets: Committed
+    states: Mapping[TopicPartition, PartitionState]
+    topic_ids: Partitions
 
 
 class GroupConsumer:
@@ -131,11 +138,8 @@ class GroupConsumer:
         self._set_assignment([])
         self._listener = listener
         self._cluster.want(topics)
-        self._membership = (
-            ClassicMembership(self._link, self._settings, topics, self, self._gate)
-            if self._settings.group_protocol == CLASSIC
-            else ConsumerMembership(self._link, self._settings, topics, pattern, self, self._gate)
-        )
+        protocol = ClassicMembership if self._settings.group_protocol == CLASSIC else ConsumerMembership
+        self._membership = protocol(self._link, self._settings, topics, pattern, self, self._gate)
         self._task = asyncio.get_running_loop().create_task(self._membership.run())
         self._task.add_done_callback(self._ended)
         self._set_commit_timer()
@@ -157,7 +161,9 @@ class GroupConsumer:
             await self._gate.wait_idle()
             if self._committing is not None:
                 await asyncio.wait([self._committing])
-            await (self.revoke(self.owned) if membership.removal is None and self._failure is None else self.lose())
+            await (
+                self.revoke(list(self.owned)) if membership.removal is None and self._failure is None else self.lose()
+            )
             task.cancel()  # only now, since a slow listener needs heartbeats
             await asyncio.wait([task])
             await membership.leave()
@@ -264,32 +270,40 @@ class GroupConsumer:
     # ---- called by the membership
 
     @property
-    def owned(self) -> Sequence[TopicPartition]:
-        return list(self._subscription.states) if self.is_subscribed else []
+    def owned(self) -> Partitions:
+        states = self._subscription.states if self.is_subscribed else {}
+        return {partition: state.topic_id for partition, state in states.items()}
 
     async def revoke(self, partitions: Sequence[TopicPartition]) -> None:
         """Auto-commit, notify the listener and stop reading these partitions."""
         await self._auto_commit(partitions)
         if partitions:
             await self._notify(self._listener.on_revoked, partitions)
-        gone = set(partitions)
-        self._set_assignment([partition for partition in self._subscription.states if partition not in gone])
+        self._drop(partitions)
 
     async def lose(self) -> None:
-        lost = self.owned
-        self._set_assignment([])
+        lost = list(self.owned)
+        self._drop(lost)
         if lost:
             await self._notify(self._listener.on_lost, lost)
+
+    def _drop(self, partitions: Sequence[TopicPartition]) -> None:
+        states = dict(self._subscription.states)
+        for state in map(states.pop, partitions):
+            if self._membership is not None and state.initial_offset not in (None, state.position):
+                self._membership.new_partitions.discard(state.partition, state.topic_id)
+        self._set_assignment(list(states))
 
     def report(self, error: KafkaError) -> None:
         self._error = self._error or error
         self._wake()
 
-    async def assign(self, partitions: Sequence[TopicPartition], committed: Committed) -> None:
+    async def assign(self, partitions: Partitions, committed: Committed) -> None:
         """Add partitions, starting at their committed offsets."""
         for state in self._set_assignment([*self._subscription.states, *partitions]):
+            state.topic_id, state.is_pinned = partitions[state.partition], True
             self.start_at(state, committed.get(state.partition))
-        await self._notify(self._listener.on_assigned, partitions)
+        await self._notify(self._listener.on_assigned, list(partitions))
         self._kick()
 
     def start_at(self, state: PartitionState, committed: OffsetAndMetadata | None) -> None:
@@ -301,7 +315,9 @@ class GroupConsumer:
         elif state.initial_offset is not None:
             state.seek(state.initial_offset)  # resolving "latest" again would skip the records read since
         elif (default := self._reset.timestamp_ms()) is not None:
-            state.seek_to_time(default)
+            membership = self._membership
+            is_new = membership is not None and membership.new_partitions.includes(state.partition, state.topic_id)
+            state.seek_to_time(EARLIEST_TIMESTAMP if is_new and default == LATEST_TIMESTAMP else default)
 
     # ---- offsets
 
@@ -310,7 +326,7 @@ class GroupConsumer:
         wanted = self._positions(list(self._subscription.states)) if offsets is None else offsets
         self._cluster.check_open()
         self._commits += 1
-        await self._commit(wanted, self._owners(wanted))
+        await self._commit(self._prepare(wanted))
 
     async def _auto_commit(self, partitions: Sequence[TopicPartition]) -> None:
         if self.auto_commits:
@@ -324,34 +340,37 @@ class GroupConsumer:
         """Partitions that the application assigned itself are committed as a non-member."""
         return NON_MEMBER if self._subscription.states and not self.is_subscribed else self.identity
 
-    def _owners(self, partitions: Iterable[TopicPartition]) -> Owners:
-        states = self._subscription.states if self.is_subscribed else {}
-        return {partition: states[partition] for partition in partitions if partition in states}
+    def _prepare(self, offsets: Committed) -> Commit:
+        assigned = self._subscription.states
+        states = {partition: assigned[partition] for partition in offsets if partition in assigned}
+        topic_ids = {partition: state.topic_id for partition, state in states.items()}
+        return Commit(offsets, states if self.is_subscribed else {}, topic_ids)
 
-    async def _commit(self, wanted: Committed, owners: Owners) -> None:
+    async def _commit(self, commit: Commit) -> None:
         async with self._commit_lock:  # a retried commit must not overwrite a later one
             attempt = 0
-            while errors := await self._commit_once(wanted, owners):
+            while errors := await self._commit_once(commit):
                 attempt += 1
                 error = next(iter(errors.values()))
                 is_overtaken = isinstance(error, StaleMemberEpoch) or (
-                    isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= owners.keys()
+                    isinstance(error, RebalanceInProgress | IllegalGeneration) and errors.keys() <= commit.states.keys()
                 )
                 if not is_overtaken or attempt == STALE_EPOCH_ATTEMPTS:
                     raise error
-                wanted = {partition: wanted[partition] for partition in errors if partition in wanted}
+                commit = commit._replace(offsets={key: one for key, one in commit.offsets.items() if key in errors})
                 await asyncio.sleep(self._cluster.retry_delay_seconds(attempt))
 
-    async def _commit_once(self, offsets: Committed, owners: Owners) -> dict[TopicPartition, KafkaError]:
+    async def _commit_once(self, commit: Commit) -> dict[TopicPartition, KafkaError]:
         """Commit under the current identity, if the partitions have been owned all along. Return the errors."""
-        membership = self._membership
+        membership, (offsets, states, topic_ids) = self._membership, commit
         if offsets and membership is not None and (removal := membership.removal) is not None:
             raise type(removal)(f"cannot commit: {removal}")
         for partition in offsets:
-            if partition in owners and owners[partition] is not self._subscription.states.get(partition):
+            if partition in states and states[partition] is not self._subscription.states.get(partition):
                 raise RebalanceInProgress(f"cannot commit: {partition} has been taken from this consumer")
             self._committed.pop(partition, None)  # unknown if the response is lost
-        results = await commit_offsets(self._link, offsets, NON_MEMBER if membership is None else self.identity)
+        identity = NON_MEMBER if membership is None else self.identity
+        results = await commit_offsets(self._link, offsets, identity, topic_ids)
         for partition, error in results.items():
             if error is None and partition in offsets:
                 self._committed[partition] = offsets[partition].offset
@@ -368,8 +387,17 @@ class GroupConsumer:
         return {
             state.partition: OffsetAndMetadata(state.position, state.position_epoch)
             for state in states
-            if state.has_position and known.get(state.partition) != state.position
+            if state.has_position and known.get(state.partition) != state.position and not self._is_replaced(state)
         }
+
+    def _is_replaced(self, state: PartitionState) -> bool:
+        """Return whether the position belongs to an earlier topic of the same name."""
+        current = topic_id_of(self._cluster, state.partition.topic)
+        return (
+            current != state.topic_id
+            and current != ZERO_TOPIC_ID
+            and (state.is_pinned or state.topic_id != ZERO_TOPIC_ID)
+        )
 
     def _set_commit_timer(self) -> None:
         self._is_commit_due = False
@@ -387,13 +415,13 @@ class GroupConsumer:
         self._set_commit_timer()
         positions = self._positions(list(self._subscription.states))
         if positions and self.auto_commits and (self._committing is None or self._committing.done()):
-            commit = self._commit_quietly(positions, self._owners(positions), self._commits)
+            commit = self._commit_quietly(self._prepare(positions), self._commits)
             self._committing = asyncio.get_running_loop().create_task(commit)
 
-    async def _commit_quietly(self, positions: Committed, owners: Owners, commits: int) -> None:
+    async def _commit_quietly(self, commit: Commit, commits: int) -> None:
         try:
             if commits == self._commits:  # else a later commit has overtaken this task
-                await self._commit(positions, owners)
+                await self._commit(commit)
         except KafkaError as error:
             self._warn_uncommitted(error)
 

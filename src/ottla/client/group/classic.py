@@ -15,7 +15,7 @@ from ottla.client.group.assignors import ASSIGNORS, GroupMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import Assigner, GroupSettings, Membership, race
-from ottla.client.group.offsets import MemberIdentity
+from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.metadata import by_topic
 from ottla.errors import (
     InconsistentGroupProtocol,
@@ -25,7 +25,7 @@ from ottla.errors import (
     UnknownMemberId,
     error_for_code,
 )
-from ottla.model import TopicId, TopicPartition
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.internal.consumer_protocol import (
     ConsumerProtocolAssignment,
@@ -70,9 +70,15 @@ class ClassicMembership(Membership):
     """A member of a classic group."""
 
     def __init__(
-        self, link: CoordinatorLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
+        self,
+        link: CoordinatorLink,
+        settings: GroupSettings,
+        topics: Sequence[str],
+        pattern: str | None,
+        assigner: Assigner,
+        gate: PollGate,
     ) -> None:
-        super().__init__(link, settings, topics, assigner, gate)
+        super().__init__(link, settings, topics, pattern, assigner, gate)
         self._is_cooperative = is_cooperative(settings.assignors)
         self._member_id = ""
         self._generation_id = NO_GENERATION
@@ -142,9 +148,12 @@ class ClassicMembership(Membership):
             raise_error((await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse)).error_code)
 
     def _watch_topics(self) -> None:
-        """As the leader, rebalance when a topic changes. Missing topics are looked up with every heartbeat."""
-        shapes = self._shapes(self._assigned_topics)
-        if shapes != self._assigned_topics:
+        """Rebalance when a topic changes. The leader looks for missing topics with every heartbeat."""
+        shapes, owned = self._shapes(self._assigned_topics), self._assigner.owned
+        is_replaced = any(
+            topic_id_of(self._link.cluster, one.topic) not in (owned[one], ZERO_TOPIC_ID) for one in owned
+        )
+        if is_replaced or shapes != self._assigned_topics:
             self._must_rejoin.set()
         elif None in shapes.values():
             self._link.cluster.refresh_soon()
@@ -158,7 +167,7 @@ class ClassicMembership(Membership):
     async def _follow_assignments(self) -> None:
         while True:
             if not self._is_cooperative and self._assigner.owned:
-                await self._gate.submit(lambda: self._assigner.revoke(self._assigner.owned))
+                await self._gate.submit(lambda: self._assigner.revoke(list(self._assigner.owned)))
             assigned = await self._rebalance()
             await race(self._apply(assigned), self._must_rejoin.wait())
             await self._must_rejoin.wait()
@@ -257,9 +266,13 @@ class ClassicMembership(Membership):
         ]
 
     async def _apply(self, assigned: Sequence[TopicPartition]) -> None:
-        owned = set(self._assigner.owned)
-        revoked, added = sorted(owned - set(assigned)), sorted(set(assigned) - owned)
-        committed = await self._fetch_committed(added)
+        owned, cluster = self._assigner.owned, self._link.cluster
+        if not owned.keys() >= set(assigned):
+            await self._retry(cluster.refresh)  # the leader may know of a newer topic
+        target = {partition: topic_id_of(cluster, partition.topic) for partition in assigned}
+        revoked = sorted(partition for partition, _ in owned.items() - target.items())
+        added = dict(sorted(target.items() - owned.items()))
+        committed = await self._fetch_committed(list(added))
 
         async def change() -> None:
             self._assigner.identity = self._identity

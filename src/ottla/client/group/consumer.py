@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 from uuid import uuid4
 
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import Assigner, GroupSettings, Membership, race, wait_for_event
+from ottla.client.group.membership import Assigner, GroupSettings, Membership, Partitions, race, wait_for_event
 from ottla.client.group.offsets import MemberIdentity
 from ottla.errors import KafkaError, UnreleasedInstanceId
 from ottla.model import TopicId, TopicPartition, format_uuid
@@ -32,9 +32,6 @@ STATIC_LEAVE_EPOCH: Final = -2
 FIRST_INTERVAL_MS: Final = 1_000
 """The heartbeat interval until the coordinator sets one."""
 
-Partitions = Mapping[TopicPartition, TopicId]
-"""Partitions with their topic's id, since a topic that is created again under its name is a different one."""
-
 
 class ConsumerMembership(Membership):
     """A member of a KIP-848 group."""
@@ -48,9 +45,7 @@ class ConsumerMembership(Membership):
         assigner: Assigner,
         gate: PollGate,
     ) -> None:
-        """`pattern` is an optional RE2 expression, matched by the broker."""
-        super().__init__(link, settings, topics, assigner, gate)
-        self._pattern = pattern
+        super().__init__(link, settings, topics, pattern, assigner, gate)
         self._member_id = format_uuid(uuid4().bytes)
         self._epoch = JOIN_EPOCH
         self._interval_ms = FIRST_INTERVAL_MS
@@ -172,7 +167,7 @@ class ConsumerMembership(Membership):
     async def _apply(self, target: Partitions) -> None:
         """Revoke, then assign. A newer assignment supersedes a step that has not started."""
         revoked = sorted(partition for partition, _ in self._owned.items() - target.items())
-        added = sorted(partition for partition, _ in target.items() - self._owned.items())
+        added = dict(sorted(target.items() - self._owned.items()))
 
         async def revoke() -> None:
             if not self._has_new_target.is_set():
@@ -188,7 +183,7 @@ class ConsumerMembership(Membership):
         if revoked:
             await self._gate.submit(revoke)
         if added or not self._is_announced:
-            committed = await self._fetch_committed(added)
+            committed = await self._fetch_committed(list(added))
             await self._gate.submit(assign)
 
     def _acknowledge(self, owned: Partitions) -> None:

@@ -37,6 +37,7 @@ GROUP_CHANNEL: Final = "group"
 """A separate connection for membership requests, since JoinGroup can block it for minutes."""
 LONG_ATTEMPTS: Final = 8
 """A coordinator failover normally needs fewer attempts; more are logged."""
+FIRST_QUIET_SECONDS: Final = 60.0
 
 
 class CoordinatorLink:
@@ -47,6 +48,7 @@ class CoordinatorLink:
         self.key = key
         self._key_type = key_type
         self._node_id: int | None = None
+        self._warn_at = self._quiet_seconds = 0.0
 
     def forget(self) -> None:
         """Rediscover the coordinator before the next request."""
@@ -128,11 +130,28 @@ class CoordinatorLink:
         self.note(error)
         is_transient = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
         should_warn = isinstance(error, NetworkException) or (is_transient and attempt >= LONG_ATTEMPTS)
-        if deadline is None and should_warn and attempt.bit_count() == 1:
-            _log.warning("group %s cannot be reached, retrying: %s", self.key, error)
+        if deadline is None and should_warn:
+            self._warn(error)
         if not is_transient and reaction_to(error) is Reaction.GIVE_UP:
             raise error
         if deadline is not None:
             await self.cluster.pause(attempt, deadline, error, is_brief=isinstance(error, ConcurrentTransactions))
         else:
+            await asyncio.sleep(self.cluster.retry_delay_seconds(attempt))
+
+    def _warn(self, error: KafkaError) -> None:
+        """Warn less and less often while an outage lasts."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._warn_at:
+            is_new = now >= self._warn_at + 2 * self._quiet_seconds
+            self._quiet_seconds = FIRST_QUIET_SECONDS if is_new else 2 * self._quiet_seconds
+            self._warn_at = now + self._quiet_seconds
+            _log.warning("group %s cannot be reached, retrying: %s", self.key, error)
+
+    async def pause_or_report(self, error: KafkaError, attempt: int, report: Callable[[KafkaError], None]) -> None:
+        """Back off for a group member, which never gives up: even a refused login or a missing permission may pass."""
+        try:
+            await self.pause_after(error, attempt)
+        except KafkaError:
+            report(error)
             await asyncio.sleep(self.cluster.retry_delay_seconds(attempt))

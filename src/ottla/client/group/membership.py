@@ -10,20 +10,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
 
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
+from ottla.client.group.new_partitions import NewPartitions
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
 from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.errors import FencedInstanceId, FencedMemberEpoch, IllegalGeneration, KafkaError, UnknownMemberId
-from ottla.model import TopicPartition
+from ottla.model import TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
@@ -35,6 +39,8 @@ REMOVALS: Final = (UnknownMemberId, IllegalGeneration, FencedMemberEpoch, Fenced
 """The errors by which a coordinator says that the member no longer owns its partitions."""
 
 Committed = Mapping[TopicPartition, OffsetAndMetadata]
+Partitions = Mapping[TopicPartition, TopicId]
+"""Partitions with their topic's id, since a topic that is created again under its name is a different one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,7 +128,7 @@ class Assigner(Protocol):
     """The identity for commits. It outlasts the membership, so that the coordinator rejects late ones."""
 
     @property
-    def owned(self) -> Sequence[TopicPartition]:
+    def owned(self) -> Partitions:
         """The assigned partitions."""
 
     async def revoke(self, partitions: Sequence[TopicPartition]) -> None:
@@ -131,7 +137,7 @@ class Assigner(Protocol):
     async def lose(self) -> None:
         """Drop all partitions without committing."""
 
-    async def assign(self, partitions: Sequence[TopicPartition], committed: Committed) -> None:
+    async def assign(self, partitions: Partitions, committed: Committed) -> None:
         """Add partitions, starting at their committed offsets."""
 
     def report(self, error: KafkaError) -> None:
@@ -142,13 +148,22 @@ class Membership(ABC):
     """A member of a group. Heartbeats, rebalances and the poll timeout are separate tasks, so none delays another."""
 
     def __init__(
-        self, link: CoordinatorLink, settings: GroupSettings, topics: Sequence[str], assigner: Assigner, gate: PollGate
+        self,
+        link: CoordinatorLink,
+        settings: GroupSettings,
+        topics: Sequence[str],
+        pattern: str | None,
+        assigner: Assigner,
+        gate: PollGate,
     ) -> None:
+        """`pattern` is an optional RE2 expression, matched by the broker."""
+        self.new_partitions = NewPartitions(link.cluster)
         self.removal: KafkaError | None = None
         """Why the member is out of the group, until a poll has dropped its partitions."""
         self._link = link
         self._settings = settings
         self._topics = sorted(set(topics))
+        self._pattern = pattern
         self._assigner = assigner
         self._gate = gate
 
@@ -170,6 +185,7 @@ class Membership(ABC):
 
     async def run(self) -> None:
         """Stay in the group until cancelled, and join again after a removal. Raises `FencedInstanceId`."""
+        await self._retry(partial(self.new_partitions.take_stock, self._topics, self._pattern, self._assigner.report))
         while True:
             try:
                 await race(self._send_heartbeats(), self._follow_assignments(), self._gate.wait_overdue())
@@ -204,25 +220,22 @@ class Membership(ABC):
 
     async def _fetch_committed(self, partitions: Sequence[TopicPartition]) -> Committed:
         """Look up the offsets of new partitions. Polls go on meanwhile, since an open transaction can delay this."""
+        return await self._retry(partial(fetch_committed, self._link, partitions)) if partitions else {}
+
+    async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
         attempt = 0
-        while partitions:
+        while True:
             try:
-                await self._link.cluster.load_topics(partition.topic for partition in partitions)
-                return await fetch_committed(self._link, partitions)
+                return await call()
             except KafkaError as error:
                 attempt += 1
                 await self._back_off(error, attempt)
-        return {}
 
     async def _back_off(self, error: KafkaError, attempt: int) -> None:
         """Wait before a retry, or raise a removal. Errors that need attention go to the next poll."""
         if isinstance(error, REMOVALS):
             raise error
-        try:
-            await self._link.pause_after(error, attempt)
-        except KafkaError:
-            self._assigner.report(error)
-            await asyncio.sleep(self._link.cluster.retry_delay_seconds(attempt))
+        await self._link.pause_or_report(error, attempt, self._assigner.report)
 
 
 async def race(*coroutines: Coroutine[Any, Any, object]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from ottla.client.cluster import Cluster
@@ -79,16 +80,22 @@ def with_metadata(offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> 
 
 
 async def commit_offsets(
-    link: CoordinatorLink, offsets: Mapping[TopicPartition, OffsetAndMetadata], identity: MemberIdentity = NON_MEMBER
+    link: CoordinatorLink,
+    offsets: Mapping[TopicPartition, OffsetAndMetadata],
+    identity: MemberIdentity = NON_MEMBER,
+    topic_ids: Mapping[TopicPartition, TopicId] = MappingProxyType({}),
 ) -> CommitResults:
-    """Commit offsets and return each partition's error or None. Raises errors of the whole request."""
+    """Commit offsets and return each partition's error or None. Raises errors of the whole request.
+
+    An offset with an entry in `topic_ids` is not committed to a later topic of the same name.
+    """
     if not offsets:
         return {}
     deadline = link.cluster.deadline()
     attempt = 0
     while True:
         try:
-            results = await _commit_once(link, offsets, identity, deadline)
+            results = await _commit_once(link, offsets, identity, topic_ids, deadline)
             failed = next((result for result in results.values() if result is not None and result.retriable), None)
             if failed is None or isinstance(failed, UnknownTopicOrPartition | UnknownTopicId):
                 return results
@@ -103,13 +110,18 @@ async def _commit_once(
     link: CoordinatorLink,
     offsets: Mapping[TopicPartition, OffsetAndMetadata],
     identity: MemberIdentity,
+    topic_ids: Mapping[TopicPartition, TopicId],
     deadline: float,
 ) -> CommitResults:
     connection = await link.connection(deadline=deadline)
     version = connection.version_for(ApiKey.OFFSET_COMMIT)
     ids = await _topic_ids(link.cluster, {partition.topic for partition in offsets}, version)
     topics: defaultdict[str, list[OffsetCommitRequestPartition]] = defaultdict(list)
+    deleted: CommitResults = {}
     for partition, committed in offsets.items():
+        if topic_ids.get(partition, ZERO_TOPIC_ID) not in (ZERO_TOPIC_ID, topic_id_of(link.cluster, partition.topic)):
+            deleted[partition] = UnknownTopicOrPartition(f"cannot commit: the topic of {partition} has been deleted")
+            continue
         topics[partition.topic].append(
             OffsetCommitRequestPartition(
                 partition_index=partition.partition,
@@ -118,6 +130,8 @@ async def _commit_once(
                 committed_metadata=committed.metadata,
             )
         )
+    if not topics:
+        return deleted
     request = OffsetCommitRequest(
         group_id=link.key,
         generation_id_or_member_epoch=identity.epoch,
@@ -131,7 +145,7 @@ async def _commit_once(
     response = await connection.send(ApiKey.OFFSET_COMMIT, request, _usable(version, ids, topics), None)
     assert isinstance(response, OffsetCommitResponse)
     names: dict[bytes, str] = {topic_id: name for name, topic_id in ids.items()}
-    return {
+    return deleted | {
         TopicPartition(names.get(topic.topic_id, topic.name), row.partition_index): error_for_code(row.error_code)
         for topic in response.topics
         for row in topic.partitions
@@ -226,6 +240,12 @@ def _take(
         raise error
     if error is None and committed.offset >= 0:
         found[partition] = committed
+
+
+def topic_id_of(cluster: Cluster, name: str) -> TopicId:
+    """Return a topic's id from the cached metadata; zero if the topic is missing or the cluster has no ids."""
+    topic = cluster.topics.get(name)
+    return ZERO_TOPIC_ID if topic is None else topic.topic_id
 
 
 async def _topic_ids(cluster: Cluster, names: Iterable[str], version: int) -> dict[str, TopicId]:

@@ -27,7 +27,7 @@ class ShareMember:
 
     def __init__(self, cluster: Cluster, group_id: str) -> None:
         self.locks = Locks()
-        self.membership = ShareMembership(CoordinatorLink(cluster, group_id), self._route)
+        self.membership = ShareMembership(CoordinatorLink(cluster, group_id), self._route, self.locks.report)
         self.fatal_error: BaseException | None = None
         self._cluster = cluster
         self._group_id = group_id

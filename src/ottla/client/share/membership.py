@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final
 from uuid import uuid4
 
 from ottla.client.errors import raise_error
 from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
+from ottla.client.group.membership import wait_for_event
 from ottla.errors import FencedMemberEpoch, KafkaError, UnknownMemberId
 from ottla.model import TopicId, format_uuid
 from ottla.protocol.apis import ApiKey
@@ -25,12 +25,15 @@ PartitionId = tuple[TopicId, int]
 class ShareMembership:
     """Sends heartbeats and tracks the assignment."""
 
-    def __init__(self, link: CoordinatorLink, on_assignment: Callable[[], None]) -> None:
+    def __init__(
+        self, link: CoordinatorLink, on_assignment: Callable[[], None], report: Callable[[KafkaError], None]
+    ) -> None:
         self.member_id = format_uuid(uuid4().bytes)
         self.assignment: list[PartitionId] = []
         self.topics: list[str] = []
         self._link = link
         self._on_assignment = on_assignment
+        self._report = report
         self._epoch = JOIN_EPOCH
         self._may_be_member = False
         self._changed = asyncio.Event()
@@ -42,7 +45,7 @@ class ShareMembership:
         self._changed.set()
 
     async def run(self) -> None:
-        """Stay in the group until cancelled. Raises fatal errors."""
+        """Stay in the group until cancelled. Errors that need attention go to the next poll."""
         attempt = 0
         while True:
             self._changed.clear()
@@ -53,7 +56,7 @@ class ShareMembership:
                 continue
             except KafkaError as error:
                 attempt += 1
-                await self._link.pause_after(error, attempt)
+                await self._link.pause_or_report(error, attempt, self._report)
                 continue
             attempt = 0
             self._epoch = response.member_epoch
@@ -63,9 +66,7 @@ class ShareMembership:
                 self._on_assignment()
             # Partitions are assigned shortly after a join, so the first heartbeats do not wait a whole interval.
             self._delay_seconds = min(self._delay_seconds * DELAY_GROWTH, response.heartbeat_interval_ms / 1000)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._delay_seconds):
-                    await self._changed.wait()
+            await wait_for_event(self._changed, self._delay_seconds)
 
     async def leave(self) -> None:
         if self._may_be_member:

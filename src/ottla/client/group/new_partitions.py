@@ -1,0 +1,51 @@
+"""Tells partitions that were created after a subscription from those that existed before it.
+
+`auto_offset_reset="latest"` means "what is written from now on". A member learns of a new partition only some time
+after its first records are written, so it starts such a partition at its beginning.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+
+from ottla.client.cluster import Cluster
+from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.model import TopicId, TopicPartition
+
+_log = logging.getLogger(__name__)
+
+
+class NewPartitions:
+    """The partitions that a member has neither found at its subscription nor read since."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._old: set[tuple[TopicPartition, TopicId]] = set()
+        self._hidden: set[str] = set()
+        """Topics that may have existed, since their metadata was refused."""
+
+    async def take_stock(
+        self, topics: Sequence[str], pattern: str | None, report: Callable[[KafkaError], None]
+    ) -> None:
+        """Note what exists now. Logs missing topics and reports forbidden ones. Raises `KafkaError`."""
+        cluster = self._cluster
+        await cluster.refresh()
+        if pattern is not None:
+            cluster.update(await cluster.ask_metadata(None))
+        for name, topic in cluster.topics.items():
+            self._old.update((TopicPartition(name, row.partition), topic.topic_id) for row in topic.partitions)
+        for name in topics:
+            error = cluster.topic_errors.get(name)
+            if isinstance(error, UnknownTopicOrPartition):
+                _log.warning("the subscribed topic %r does not exist; it will be read once it is created", name)
+            elif error is not None and not error.retriable:
+                self._hidden.add(name)
+                report(error)
+
+    def includes(self, partition: TopicPartition, topic_id: TopicId) -> bool:
+        return partition.topic not in self._hidden and (partition, topic_id) not in self._old
+
+    def discard(self, partition: TopicPartition, topic_id: TopicId) -> None:
+        """Note that reading has begun. An application that never commits must not get the records again."""
+        self._old.add((partition, topic_id))
