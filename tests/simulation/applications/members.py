@@ -1,0 +1,392 @@
+"""Applications that read as members of a group, and the rules for their positions and commits."""
+
+import asyncio
+from dataclasses import dataclass, field
+
+from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client.group.membership import REMOVALS
+from ottla.errors import KafkaError, RebalanceInProgress, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition
+from ottla.model import ZERO_TOPIC_ID, IsolationLevel
+from ottla.protocol.messages.consumer_group_heartbeat import ConsumerGroupHeartbeatRequest
+from ottla.protocol.messages.leave_group import LeaveGroupRequest
+from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.simulation.applications.process import Application, Bug
+from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
+from tests.simulation.model import COMMITTED, require
+
+PROTOCOLS = {
+    "eager": {"assignors": ["range"]},
+    "roundrobin": {"assignors": ["roundrobin"]},
+    "cooperative": {"assignors": ["cooperative-sticky"]},
+    "consumer": {"group_protocol": "consumer"},
+}
+MARGIN_SECONDS = 1
+"""An application that comes this close to the poll interval counts as late."""
+
+
+class Group:
+    """The settings of a group, and what its members have committed. Logs are keyed by topic id and partition."""
+
+    def __init__(self, stage, name, topics):
+        choose = stage.world.random.choice
+        self.name = name
+        self.topics = topics
+        self.protocol = choose((*PROTOCOLS, "cooperative", "consumer"))
+        self.is_static = stage.world.chance(0.3)
+        self.auto_offset_reset = choose(("earliest", "earliest", "latest"))
+        self.members = []
+        self.requested = {}
+        """The highest offset that any member has tried to commit."""
+        self.committed = {}
+        """The last offset that the coordinator has accepted."""
+        stage.world.trace("group:", vars(self))
+
+
+@dataclass
+class Tenure:
+    """One member's ownership of one partition."""
+
+    start: int | None
+    """The first position, or None if `auto_offset_reset` decides."""
+    had_offset: set
+    """The logs for which the group had committed an offset at the start."""
+    log: tuple | None = None
+    reached: int = 0
+    """The offset after the last record that was returned."""
+    finished: int | None = None
+    """The offset after the last record that was processed."""
+    in_hand: list = field(default_factory=list)
+    """The offsets that were returned but are not processed yet."""
+    is_rewound: bool = False
+    warnings: int = 0
+    """How many warnings preceded the last record."""
+
+
+@dataclass
+class Gap:
+    """Offsets that a member passed over without returning a record."""
+
+    member: object
+    at: float
+    log: tuple
+    offsets: range
+    is_reported: bool
+    is_start: bool
+
+    def check(self, partition):
+        for offset in self.offsets:
+            write = partition.by_offset.get(offset)
+            if write is not None and write.transaction.state == COMMITTED:
+                is_trimmed = self.offsets.start < partition.trimmed_to
+                is_excused = is_trimmed and (self.is_reported or self.is_start)
+                require(is_excused, "skipped record", self.member, f"at {self.at:.3f}", partition, self.offsets)
+
+
+class Member(Application, RebalanceListener):
+    """Polls, works and commits, in a style that the seed chooses."""
+
+    EXPECTED_ERRORS = (*REMOVALS, RebalanceInProgress, StaleMemberEpoch, UnknownTopicOrPartition, UnknownTopicId)
+
+    def __init__(self, group, stage, name):
+        super().__init__(stage, name)
+        self.group = group
+        self.commits = self.random.choice(("automatically", "automatically", "positions", "offsets"))
+        self.consumer = None
+        self.tenures = {}
+        self.has_left = False
+        self.known_logs = None
+        """The logs that existed at the first assignment of this subscription, or that the member has read."""
+        self.late_at = -1
+        self._lost_at = self._polled_at = self.loop.now
+        self._is_polling = False
+        self._busy_seconds = self._listener_seconds = 0
+        self._warnings_at_poll = 0
+        group.members.append(self)
+
+    def new_consumer(self):
+        choose, group = self.random.choice, self.group
+        self.trace("commits", self.commits)
+        settings = GroupSettings(
+            group_id=group.name,
+            group_instance_id=self.name if group.is_static else None,
+            session_timeout_ms=SESSION_SECONDS * 1000,
+            heartbeat_interval_ms=2500,
+            max_poll_interval_ms=MAX_POLL_SECONDS * 1000,
+            enable_auto_commit=self.commits == "automatically",
+            auto_commit_interval_ms=choose((300, 5000, 20_000)),
+            **PROTOCOLS[group.protocol],
+        )
+        fetching = FetchSettings(
+            fetch_max_wait_ms=5000,
+            max_partition_fetch_bytes=choose((200, 8000)),
+            fetch_max_bytes=16_000,
+            isolation_level=IsolationLevel.READ_COMMITTED,
+            auto_offset_reset=group.auto_offset_reset,
+        )
+        self.consumer = Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
+        return self.consumer
+
+    async def main(self):
+        async with self.new_consumer():
+            await self.subscribe()
+            await self.serve()
+
+    async def subscribe(self):
+        if self.group.protocol == "consumer" and self.world.chance(0.3):
+            await self.consumer.subscribe(pattern="|".join(self.group.topics), listener=self)
+        else:
+            await self.consumer.subscribe(self.group.topics, listener=self)
+        self.known_logs = None
+
+    async def serve(self):
+        while not self.is_stopping:
+            began = self.loop.now
+            try:
+                partition, records = await self.poll()
+            except (KafkaError, Bug) as error:
+                self.tolerate(error, min(began, self._polled_at - 2 * MAX_POLL_SECONDS))
+                await asyncio.sleep(1)
+            else:
+                await self.handle(partition, records)
+
+    async def handle(self, partition, records):
+        for record in records:
+            await self.work()
+            self.maybe_fail(0.02)
+            tenure = self.tenures[partition]
+            if self.misbehaves(0.02):  # try again
+                self.consumer.seek(partition, record.offset)
+                tenure.reached, tenure.in_hand = record.offset, []
+                return
+            tenure.finished = tenure.in_hand.pop(0) + 1
+        if records and self.misbehaves(0.02):
+            self.rewind(partition)
+        if self.commits != "automatically" and (not records or self.world.chance(0.4)):
+            await self.commit()
+        if self.misbehaves(0.01):
+            await self.subscribe()
+
+    async def work(self):
+        """Usually brief, but also longer than the session, or than the poll interval."""
+        seconds = self.random.choice((0, 0, 0.001, 0.3))
+        if self.misbehaves(0.08):
+            seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS - 3, MAX_POLL_SECONDS + 15))
+        if seconds:
+            await asyncio.sleep(seconds)
+
+    def rewind(self, partition):
+        tenure = self.tenures[partition]
+        tenure.reached, tenure.finished, tenure.is_rewound = max(0, tenure.reached - 3), None, True
+        self.trace("rewinds", partition, "to", tenure.reached)
+        self.consumer.seek(partition, tenure.reached)
+
+    async def commit(self):
+        offsets = None
+        if self.commits == "offsets":
+            known = {one: self.consumer.known_position(one) for one in self.consumer.assignment}
+            offsets = {one: position for one, position in known.items() if position is not None}
+        began = self.loop.now
+        try:
+            await self.consumer.commit(offsets)
+        except KafkaError as error:
+            self.tolerate(error, began)
+
+    # ---- polls
+
+    async def poll(self):
+        """Return a partition and its next records, which may be none."""
+        self._note_busy(self.loop.now - self._polled_at)
+        self._listener_seconds, self._is_polling, self._warnings_at_poll = 0, True, len(self.warnings)
+        try:
+            async with asyncio.timeout(self.random.uniform(0, 0.01) if self.misbehaves(0.1) else None):
+                partition, records = await self._next()
+        except TimeoutError:
+            return None, []
+        finally:
+            self._polled_at, self._busy_seconds, self._is_polling = self.loop.now, self._listener_seconds, False
+        if records:
+            self._observe(partition, records)
+        return partition, records
+
+    async def _next(self):
+        timeout_ms = self.random.choice((0, 4000, 10_000, 10_000))
+        if self.world.chance(0.3):
+            batch = await self.consumer.next_batch(timeout_ms)
+            return (None, []) if batch is None else (batch.partition, batch.records)
+        record = await self.consumer.next_record(timeout_ms)
+        return (None, []) if record is None else (TopicPartition(record.topic, record.partition), [record])
+
+    def _note_busy(self, seconds):
+        """The group waits for the work between two polls, and for the listeners in both."""
+        self._busy_seconds += seconds
+        if self._busy_seconds > MAX_POLL_SECONDS - MARGIN_SECONDS:
+            self.late_at = self.loop.now
+
+    @property
+    def may_be_removed(self):
+        """Whether the application or a fault has given the group a reason, since the member last lost partitions."""
+        is_overdue = not self._is_polling and self.loop.now - self._polled_at > MAX_POLL_SECONDS - MARGIN_SECONDS
+        return is_overdue or self.late_at >= self._lost_at or self.stage.was_disturbed(self._lost_at)
+
+    def _observe(self, partition, records):
+        self.trace("got", partition, [record.offset for record in records])
+        require(partition in self.tenures, "record without an assignment", self, partition)
+        require(not self.has_left, "record after leaving", self, partition)
+        for other in self.group.members:
+            if other is not self and other.is_alive and partition in other.tenures and other.tenures[partition].in_hand:
+                is_same_log = other.tenures[partition].log == self._log_of(partition, records[0])
+                is_excused = other.may_be_removed or self.may_be_removed or other.has_left or not is_same_log
+                require(is_excused, "two owners", self, other, partition)
+        for record in records:
+            tenure = self._advance(partition, self._log_of(partition, record), record.offset)
+            require(record.offset >= tenure.reached, "repeated record", self, partition, record.offset)
+            tenure.reached, tenure.warnings = record.offset + 1, len(self.warnings)
+            tenure.in_hand.append(record.offset)
+            self.known_logs.add(tenure.log)
+
+    def _log_of(self, partition, record):
+        source = self.stage.source_of(*partition, record)
+        return source.topic.topic_id, source.index
+
+    def _advance(self, partition, log, offset):
+        """The member returns or commits an offset, and so claims that nothing before it is left to do."""
+        tenure = self.tenures[partition]
+        is_start = tenure.log != log and (tenure.start is None or tenure.log is not None)
+        if tenure.log != log:
+            require(tenure.start is not None or log not in tenure.had_offset, "ignored offset", self, partition)
+            is_old = log in self.known_logs
+            if not is_start:
+                tenure.reached = min(tenure.start, self.group.requested.get(log, 0))
+            elif self.group.auto_offset_reset == "latest" and is_old and tenure.log is None:
+                tenure.reached = offset
+            else:
+                tenure.reached = 0
+            tenure.log, tenure.finished = log, None
+        if offset > tenure.reached:
+            is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
+            self.stage.gaps.append(Gap(self, self.loop.now, log, range(tenure.reached, offset), is_reported, is_start))
+        return tenure
+
+    # ---- the listener
+
+    async def on_assigned(self, partitions):
+        self.trace("is assigned", *partitions)
+        self.has_left = False
+        self.checked(self.begin_tenures, partitions)
+        await self._linger()
+
+    def begin_tenures(self, partitions):
+        if self.known_logs is None:
+            self.known_logs = self.stage.logs()
+        for partition in partitions:
+            require(partition not in self.tenures, "assigned twice", self, partition)
+            start = self.consumer.known_position(partition)
+            self.tenures[partition] = Tenure(start, set(self.group.committed), warnings=len(self.warnings))
+
+    async def on_revoked(self, partitions):
+        self.trace("must give up", *partitions)
+        try:
+            self.checked(self._check_handover, partitions)
+            if self.commits in ("positions", "offsets") and not any(one.in_hand for one in self.tenures.values()):
+                await self.commit()
+            await self._linger()
+        except asyncio.CancelledError:
+            raise  # closing revokes them again
+        except Bug:
+            self._end_tenures(partitions)
+            raise
+        self._end_tenures(partitions)
+
+    def _end_tenures(self, partitions):
+        for partition in partitions:
+            self.tenures.pop(partition, None)
+
+    def _check_handover(self, partitions):
+        """Auto-commit has stored all finished work, so that the next owner repeats none, or it has said so."""
+        for partition in partitions:
+            require(partition in self.tenures, "revoked without an assignment", self, partition)
+            tenure = self.tenures[partition]
+            is_silent = not any("commit" in warning for warning in self.warnings[self._warnings_at_poll :])
+            is_current = tenure.log is not None and tenure.log in self.stage.logs(only_writable=True)
+            if self.commits == "automatically" and is_silent and is_current and self._is_polling:
+                committed = self.group.committed.get(tenure.log, 0)
+                require(committed >= (tenure.finished or 0), "uncommitted work", self, partition, committed, tenure)
+
+    async def on_lost(self, partitions):
+        self.trace("lost", *partitions)
+        self.checked(require, self.may_be_removed, "lost partitions", self, "polled in time but lost", partitions)
+        self._end_tenures(partitions)
+        self._lost_at = self.loop.now
+        await self._linger()
+
+    async def _linger(self):
+        if self.misbehaves(0.15):
+            seconds = self.random.choice((0.01, 2, SESSION_SECONDS + 3))
+            self._listener_seconds += seconds
+            self._note_busy(seconds)
+            await asyncio.sleep(seconds)
+        if self.misbehaves(0.05):
+            raise Bug
+
+    # ---- requests
+
+    def on_request(self, request):
+        is_leaving = isinstance(request, ConsumerGroupHeartbeatRequest) and request.member_epoch < 0
+        if is_leaving or isinstance(request, LeaveGroupRequest):
+            self.has_left = True
+        if not isinstance(request, OffsetCommitRequest):
+            return None
+        self.check_identity(request)
+        names = {topic.topic_id: topic.name for topic in self.stage.topics}
+        commits = []
+        for topic in request.topics:
+            topic_id = self._topic_id(topic)
+            for row in topic.partitions:
+                partition = TopicPartition(topic.name or names.get(topic_id), row.partition_index)
+                commits.append(self._check_commit(partition, (topic_id, row.partition_index), row.committed_offset))
+        return lambda response: self._observe_commits(commits, response)
+
+    def _topic_id(self, topic):
+        return self.stage.topic_id(topic.name) if topic.topic_id == ZERO_TOPIC_ID else topic.topic_id
+
+    def check_identity(self, request):
+        require(request.generation_id_or_member_epoch > 0, "commit as a non-member", self)
+
+    def _check_commit(self, partition, log, offset):
+        """Return the log, the offset, and whether the application has asked to go back."""
+        is_rewound = False
+        if partition in self.tenures:  # otherwise a retry that the coordinator must reject, or an unheard-of topic
+            tenure = self._advance(partition, log, offset)
+            unfinished = [one for one in tenure.in_hand if one < offset]
+            require(not unfinished, "commit past unfinished work", self, partition, offset, unfinished)
+            is_rewound = tenure.is_rewound
+        self.group.requested[log] = max(offset, self.group.requested.get(log, 0))
+        return log, offset, is_rewound
+
+    def _observe_commits(self, commits, response):
+        accepted = {
+            (self._topic_id(topic), row.partition_index)
+            for topic in response.topics
+            for row in topic.partitions
+            if not row.error_code
+        }
+        for log, offset, is_rewound in commits:
+            if log in accepted:
+                previous = self.group.committed.get(log, 0)
+                require(offset >= previous or is_rewound, "offset moved back", self, log, previous, "to", offset)
+                self.group.committed[log] = offset
+
+
+class Loner(Member):
+    """Assigns itself partitions, and keeps its offsets in a group without members."""
+
+    async def subscribe(self):
+        if not self.tenures:
+            await self.consumer.assign([TopicPartition(self.group.topics[0], 0)])
+            await self.consumer.position(self.consumer.assignment[0])
+            self.begin_tenures(self.consumer.assignment)
+            if not self.group.requested:
+                self.tenures[self.consumer.assignment[0]].start = None
+
+    def check_identity(self, request):
+        """It is no member."""

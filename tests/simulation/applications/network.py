@@ -1,0 +1,198 @@
+"""Sockets for the real client, with delays, outages and refused logins. An application sees its own requests."""
+
+import asyncio
+import contextvars
+from collections import deque
+
+from ottla.client.security.sasl import SaslPlain
+from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.codec import decode
+from ottla.protocol.headers import decode_request_header
+from tests.simulation.loop import PROCESS
+from tests.simulation.network import Transport
+from tests.support.wire import read_answer
+
+KINDS = ("outage", "slow_network", "refused_logins")
+PLAIN_ADDRESS, SASL_ADDRESS = "127.0.0.1:9092", "127.0.0.1:9093"
+LISTENERS = {
+    "listeners": f"PLAINTEXT://{PLAIN_ADDRESS},SASL_PLAINTEXT://{SASL_ADDRESS}",
+    "sasl.enabled.mechanisms": "PLAIN",
+    "listener.name.sasl_plaintext.plain.sasl.jaas.config": (
+        'org.apache.kafka.common.security.plain.PlainLoginModule required user_app="secret";'
+    ),
+}
+WATCHED = {
+    ApiKey.OFFSET_COMMIT,
+    ApiKey.TXN_OFFSET_COMMIT,
+    ApiKey.LEAVE_GROUP,
+    ApiKey.CONSUMER_GROUP_HEARTBEAT,
+    ApiKey.SHARE_ACKNOWLEDGE,
+}
+"""The requests that applications check. Others are decoded only for a trace."""
+
+
+class Network:
+    """Stands in for `loop.create_connection`."""
+
+    def __init__(self, world):
+        self.world = world
+        self.max_delay_seconds = 0.002
+        self.refuses_logins = False
+        self.unreachable = []
+        """The applications whose packets are held back."""
+        self.held = []
+
+    async def create_connection(self, protocol_factory, host, port, **_):
+        application = PROCESS.get()
+        await asyncio.sleep(self.delay())
+        while application in self.unreachable:
+            await asyncio.sleep(1)
+        if not self.world.machine.is_accepting:
+            raise ConnectionRefusedError
+        protocol = protocol_factory()
+        socket = Socket(self, application, protocol, listener=int(f"{host}:{port}" == SASL_ADDRESS))
+        protocol.connection_made(socket)
+        return socket, protocol
+
+    async def log_in(self, connection):
+        await SaslPlain("app", "revoked" if self.refuses_logins else "secret")(connection)
+
+    def delay(self):
+        return self.world.random.random() * self.max_delay_seconds
+
+    def outage(self, applications):
+        self.unreachable += [one for one in applications if self.world.chance(0.4)]
+
+    def slow_network(self, _):
+        self.max_delay_seconds = self.world.random.choice((0.05, 0.5))
+
+    def refused_logins(self, applications):
+        self.refuses_logins = True
+        for socket in [socket for one in applications for socket in one.sockets if self.world.chance(0.5)]:
+            socket.broker_end.abort()
+
+    def heal(self):
+        self.max_delay_seconds, self.refuses_logins, self.unreachable = 0.002, False, []
+        held, self.held = self.held, []
+        for pipe in held:
+            pipe.schedule()
+
+
+class Pipe:
+    """One direction of a connection. Delivers in order, after a delay; None is the end of the stream."""
+
+    def __init__(self, network, application, deliver):
+        self.items = deque()
+        self._network = network
+        self._application = application
+        self._deliver = deliver
+        self._is_scheduled = False
+
+    def put(self, item):
+        self.items.append(item)
+        if not self._is_scheduled:
+            self.schedule()
+
+    def schedule(self):
+        self._is_scheduled = True
+        self._network.world.loop.call_later(self._network.delay(), self._flow, context=contextvars.Context())
+
+    def _flow(self):
+        if self._application in self._network.unreachable:
+            self._network.held.append(self)
+            return
+        self._is_scheduled = False
+        while self.items:
+            self._deliver(self.items.popleft())
+
+
+class BrokerEnd(Transport):
+    def __init__(self, world, socket, listener):
+        super().__init__(world, world.machine.process, listener)
+        self._socket = socket
+
+    def receive(self, frame):
+        if frame is None:
+            self.abort()
+        elif not self.is_closing():
+            self.send(frame).add_done_callback(self._socket.on_response, context=contextvars.Context())
+
+    def abort(self):
+        if not self.is_closing():
+            super().abort()
+            self._world.loop.call_soon(self._socket.incoming.put, None, context=contextvars.Context())
+
+    close = abort
+
+
+class Socket(asyncio.Transport):
+    """The client's end of a connection."""
+
+    def __init__(self, network, application, protocol, listener):
+        super().__init__()
+        self._world = network.world
+        self._network = network
+        self._application = application
+        self._protocol = protocol
+        self._is_closed = False
+        self._requests = deque()
+        self.broker_end = BrokerEnd(self._world, self, listener)
+        self.outgoing = Pipe(network, application, self.broker_end.receive)
+        self.incoming = Pipe(network, application, lambda data: application.call_soon(self._receive, data))
+        application.sockets.append(self)
+
+    def writelines(self, buffers):
+        """The client writes one request at a time."""
+        if self._is_closed:
+            return
+        frame = b"".join(buffers)
+        header, position = decode_request_header(memoryview(frame)[4:])
+        request = verdict = None
+        if header.api_key in WATCHED or self._world.is_traced:
+            request = decode(API[header.api_key].request, header.api_version, frame, 4 + position)
+            self._world.trace(self._application, ">", request)
+            verdict = self._application.checked(self._application.on_request, request)
+        self._requests.append((header, verdict))
+        self.outgoing.put(frame)
+
+    def on_response(self, answered):
+        """Called when the broker responds, even if the client will never hear of it."""
+        data = answered.result()
+        if data is None:
+            return
+        self._world.digest.update(data)
+        header, verdict = self._requests.popleft()
+        if verdict is not None or self._world.is_traced:
+            response = read_answer(data, API[header.api_key].response, header.api_version, header.correlation_id)
+            self._world.trace(self._application, "<", response)
+            if verdict is not None:
+                verdict(response)
+        self.incoming.put(len(data).to_bytes(4) + data)
+
+    def _receive(self, data):
+        if data is None:
+            self.abort()
+        while data and not self._is_closed:
+            buffer = self._protocol.get_buffer(-1)
+            size = min(len(buffer), len(data))
+            buffer[:size] = data[:size]
+            data = data[size:]
+            del buffer
+            self._protocol.buffer_updated(size)
+
+    def abort(self):
+        if not self._is_closed:
+            self._is_closed = True
+            self._application.sockets.remove(self)
+            if self._application in self._network.unreachable:
+                self.outgoing.items.clear()
+            self.outgoing.put(None)
+            self._application.call_soon(self._protocol.connection_lost, None)
+
+    close = abort
+
+    def is_closing(self):
+        return self._is_closed
+
+    def get_write_buffer_size(self):
+        return 0

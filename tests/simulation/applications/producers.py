@@ -1,0 +1,136 @@
+"""Applications that write: every record is stored once and in order, or its failure is reported."""
+
+import asyncio
+
+from ottla.client import Producer, ProducerSettings
+from ottla.client.errors import CommitOutcomeUnknown
+from ottla.errors import (
+    InvalidProducerEpoch,
+    InvalidProducerIdMapping,
+    KafkaError,
+    ProducerFenced,
+    UnknownTopicOrPartition,
+)
+from tests.simulation.applications.process import Application, Bug
+from tests.simulation.model import Transaction, require
+
+FATAL_ERRORS = (ProducerFenced, InvalidProducerEpoch, InvalidProducerIdMapping, CommitOutcomeUnknown)
+"""After these, the manual tells an application to close its producer."""
+
+
+class Writer(Application):
+    """Sends bursts of records, and awaits their deliveries, flushes, or leaves them to `close`."""
+
+    EXPECTED_ERRORS = (UnknownTopicOrPartition,)  # a new partition is unknown until the next metadata refresh
+
+    def __init__(self, stage, name):
+        super().__init__(stage, name)
+        self.unconfirmed = []
+        """The writes since the last flush whose outcome the application does not know."""
+        self.in_progress = []
+        """The partitions of those writes and of the current burst, which the operator must not delete."""
+        self.succeeded_at = -1
+
+    async def main(self):
+        async with new_producer(self) as producer:
+            while not self.is_stopping:
+                await asyncio.sleep(self.random.uniform(0, 12))
+                began = self.loop.now
+                try:
+                    await self.burst(producer)
+                except KafkaError as error:
+                    self.tolerate(error, began)
+                self.maybe_fail(0.03)
+
+    async def burst(self, producer):
+        sent = await self.send_some(producer)
+        if self.world.chance(0.5):
+            for partition, write, delivery in sent:
+                self.unconfirmed.remove(write)
+                partition.observe_offset(write, (await delivery).offset)
+            self.succeeded_at = self.loop.now
+        if self.world.chance(0.6):
+            flushed, self.unconfirmed = self.unconfirmed, []
+            await producer.flush()
+            confirm(flushed)
+            self.in_progress = []
+
+    async def send_some(self, producer, transaction=None):
+        sent = []
+        for _ in range(self.random.randint(1, 6)):
+            partition = self.random.choice([one for topic in self.stage.writable for one in topic.partitions])
+            self.in_progress.append(partition)
+            write = partition.new_write(self.loop.wall_ms(), None, self, transaction)
+            sent.append((partition, write, await send(producer, partition, write)))
+            self.unconfirmed.append(write)
+        return sent
+
+    def on_exit(self, error):
+        """A loss at the exit must show in the exception or in the log."""
+        is_reported = isinstance(error, KafkaError) or getattr(error, "__notes__", None) or self.warnings
+        if error is None or not (is_reported or self.cancellations > 1):
+            confirm(self.unconfirmed)
+
+
+class TransactionalWriter(Writer):
+    """Commits and aborts transactions. A restart fences the previous run."""
+
+    async def main(self):
+        async with new_producer(self, transactional_id=self.name) as producer:
+            while not self.is_stopping:
+                await asyncio.sleep(self.random.uniform(0, 15))
+                began = self.loop.now
+                try:
+                    await self.transact(producer)
+                except FATAL_ERRORS:
+                    raise
+                except (KafkaError, Bug) as error:
+                    self.tolerate(error, began)
+                except TimeoutError:
+                    self.trace("gave up waiting")
+                self.unconfirmed, self.in_progress = [], []
+
+    async def transact(self, producer):
+        transaction = Transaction()
+        limit = self.random.uniform(0, 0.03) if self.misbehaves(0.15) else None
+        async with asyncio.timeout(limit), producer.transaction():
+            sent = await self.send_some(producer, transaction)
+            await asyncio.sleep(self.random.choice((0, 0, 3)))
+            self.maybe_fail(0.15)
+            transaction.request_commit()
+        transaction.observe_commit(self)
+        self.succeeded_at = self.loop.now
+        for partition, write, delivery in sent:
+            partition.observe_offset(write, delivery.result().offset)
+
+    def on_exit(self, error):
+        """Only a commit promises anything."""
+
+
+def new_producer(application, **settings):
+    choose = application.random.choice
+    chosen = ProducerSettings(
+        linger_ms=choose((0, 5, 2000)),
+        batch_size=choose((0, 100, 65_536)),
+        buffer_memory=choose((500, 1 << 20, 1 << 20)),
+        max_in_flight=choose((1, 5, 5)),
+        delivery_timeout_ms=choose((20_000, 120_000)),
+        max_block_ms=choose((10_000, 60_000)),
+        **settings,
+    )
+    return Producer(application.address, settings=chosen, cluster=application.cluster, clock=application.loop)
+
+
+async def send(producer, partition, write):
+    return await producer.send(partition.topic.name, b"%d" % write.serial, partition=partition.index)
+
+
+def confirm(writes):
+    for write in writes:
+        write.is_acknowledged = True
+
+
+def check_confirmed_writes(partition):
+    """Call this once the whole log has been read."""
+    for write in partition.writes.values():
+        require(write.offset is not None or not write.is_acknowledged, "silent loss", partition, write)

@@ -1,0 +1,149 @@
+"""The course of a run: applications misbehave, then faults are added, then all must recover and is audited."""
+
+import asyncio
+import math
+from functools import partial
+
+from tests.simulation.applications import network
+from tests.simulation.applications.members import Group, Loner, Member
+from tests.simulation.applications.pipelines import Copier, Pipeline
+from tests.simulation.applications.process import Service
+from tests.simulation.applications.producers import TransactionalWriter, Writer
+from tests.simulation.applications.stage import Stage
+from tests.simulation.applications.topics import FICKLE, LATE, STEADY, Operator
+from tests.simulation.applications.workers import Queue, Worker
+from tests.simulation.faults import Faults
+from tests.simulation.model import require
+
+SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
+
+
+class Scenario:
+    def __init__(self, world, excluded=()):
+        """`excluded` names faults to leave out."""
+        self.world = world
+        self.random = world.random
+        self.stage = Stage(world)
+        self.operator = Operator(self.stage)
+        self.faults = Faults(world, excluded)
+        self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
+        self.writers, self.readers, self.groups, self.queues = [], [], [], []
+        self.last_offsets = {}
+
+    async def run(self):
+        world, stage = self.world, self.stage
+        with stage.patched():
+            await self._start_broker()
+            await self.operator.add(STEADY)
+            await self._deploy()
+            self.operator.start()
+            interruptions = world.loop.spawn(self._interrupt())
+            await asyncio.sleep(self.random.choice((10, 60, 120)))
+            if world.chance(0.7):
+                await self._storm(self.random.uniform(20, 80))
+                await asyncio.sleep(self.random.choice((0, 20)))
+            interruptions.cancel()
+            stage.is_wild = False
+            world.trace("applications behave from now on")
+            await self._recover()
+            await self._audit()
+
+    async def _start_broker(self):
+        error = await self.world.machine.start()
+        require(error is None, "startup failed", error)
+
+    async def _deploy(self):
+        stage, random = self.stage, self.random
+        self.writers.append(Service(stage, "writer", Writer))
+        if self.world.chance(0.4):
+            self.writers.append(Service(stage, "transactor", TransactionalWriter))
+        kind = random.choice(("group",) * 5 + ("pipeline",) * 3 + ("queue",) * 2 + ("loner",))
+        count = random.randint(2, 3)
+        if kind == "group":
+            self.groups.append(Group(stage, kind, random.choice(SUBSCRIPTIONS)))
+            create = partial(Member, self.groups[-1])
+        elif kind == "loner":
+            self.groups.append(Group(stage, kind, [STEADY]))
+            create, count = partial(Loner, self.groups[-1]), 1
+        elif kind == "pipeline":
+            (output,) = (await self.operator.create("output", 1, {"retention.ms": -1})).partitions
+            self.groups.append(Pipeline(stage, kind, random.choice(SUBSCRIPTIONS[:3]), output))
+            create = partial(Copier, self.groups[-1])
+        else:
+            await self.operator.configure_queue(kind)
+            self.queues.append(Queue(kind, random.choice(SUBSCRIPTIONS)))
+            create, count = partial(Worker, self.queues[-1]), random.randint(1, 2)
+        self.readers += [Service(stage, f"{kind}{number}", create) for number in range(count)]
+
+    async def _interrupt(self):
+        while True:
+            await asyncio.sleep(self.random.uniform(0, 50))
+            self.random.choice(self.writers + self.readers * 2).interrupt()
+
+    async def _storm(self, seconds):
+        world, stage = self.world, self.stage
+        stage.disturbed_until = math.inf
+        disturbing = world.loop.spawn(self._disturb_network())
+        await self.faults.inject(seconds)
+        disturbing.cancel()
+        stage.network.heal()
+        self.faults.heal()
+        await self._start_broker()
+        await asyncio.sleep(max(0, world.threads.busy_until - world.loop.now))
+        if world.device.has_failed_sync:  # the only fault that may need a restart
+            require(await self.faults.restart() is None, "startup failed")
+        stage.disturbed_until = world.loop.now
+
+    async def _disturb_network(self):
+        while self.network_faults:
+            await asyncio.sleep(self.random.choice((1, 5, 15, 40)))
+            self.stage.network.heal()
+            if self.world.chance(0.7):
+                name = self.random.choice(self.network_faults)
+                self.world.trace("fault:", name)
+                getattr(self.stage.network, name)([one for one in self.stage.processes if one.is_alive])
+
+    async def _recover(self):
+        """Without a restart, every writer writes again and every group gets through a last record of each partition."""
+        world, operator = self.world, self.operator
+        await operator.finish()
+        await world.eventually(self._check_writers, world.loop.now)
+        await asyncio.gather(*(service.stop() for service in self.writers))
+        await world.eventually(self._check_readers)
+        await asyncio.gather(*(service.stop() for service in self.readers))
+
+    async def _check_writers(self, since):
+        for service in self.writers:
+            require(service.application and service.application.succeeded_at > since, "no progress", service.describe())
+
+    async def _check_readers(self):
+        services = ", ".join(service.describe() for service in self.readers)
+        behind = [one for reader in self.groups + self.queues for one in await self._behind(reader)]
+        require(not behind, "no progress", behind, "are not finished by", services)
+
+    async def _behind(self, reader):
+        operator, behind = self.operator, []
+        partitions = [one for name in reader.topics for one in self.world.model.partitions(name)]
+        for partition in partitions[:1] if reader.name == "loner" else partitions:
+            if partition not in self.last_offsets:
+                await operator.must(operator.append, partition)
+                self.last_offsets[partition] = partition.end_offset - 1
+            last = self.last_offsets[partition]
+            if isinstance(reader, Queue):
+                is_finished = (partition.topic.topic_id, partition.index, last) in reader.confirmed
+            else:
+                is_finished = await operator.must(operator.committed_offset, reader.name, partition) > last
+            behind += [] if is_finished else [partition]
+        return behind
+
+    async def _audit(self):
+        await self.world.eventually(self.operator.check_transactions_ended)
+        for partition in self.world.model.partitions():
+            await self.operator.audit(partition)
+        logs = {(topic.topic_id, one.index): one for topic in self.stage.topics for one in topic.partitions}
+        for gap in self.stage.gaps:
+            if gap.log in logs:
+                gap.check(logs[gap.log])
+        for group in self.groups:
+            if isinstance(group, Pipeline):
+                group.check_output([one for name in group.topics for one in self.world.model.partitions(name)])

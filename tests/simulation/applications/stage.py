@@ -1,0 +1,95 @@
+"""`Stage`: what the applications of a run share, and the patches that put the client on simulated time."""
+
+import asyncio
+import logging
+import random
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+from tests.simulation.applications.network import LISTENERS, Network
+from tests.simulation.loop import PROCESS
+from tests.simulation.model import Violation
+
+SESSION_SECONDS = 8
+MAX_POLL_SECONDS = 30
+LOCK_SECONDS = 15
+SETTINGS = LISTENERS | {
+    "group.consumer.min.session.timeout.ms": 1000,
+    "group.consumer.session.timeout.ms": SESSION_SECONDS * 1000,
+    "group.consumer.min.heartbeat.interval.ms": 1000,
+    "group.consumer.heartbeat.interval.ms": 3000,
+    "group.share.record.lock.duration.ms": LOCK_SECONDS * 1000,
+    "offsets.retention.minutes": 10_080,
+}
+AFTERMATH_SECONDS = 60
+"""How long a fault may still explain an error or a removal, since requests and sessions must time out first."""
+SHARE_MODULES = ("consumer", "locks", "member", "session")
+
+
+class Stage:
+    def __init__(self, world):
+        """Must precede the broker's start."""
+        world.settings |= SETTINGS
+        self.world = world
+        self.network = Network(world)
+        self.is_wild = True
+        """Whether applications stall, fail and exit."""
+        self.disturbed_until = -1
+        self.processes = []
+        self.topics = []
+        """Every topic that has existed."""
+        self.writable = []
+        self.gaps = []
+        """Offsets that a consumer passed over. They are judged at the end, when every log is known."""
+
+    def was_disturbed(self, since):
+        """Whether a fault of the broker or the network may have had an effect since this time."""
+        return self.disturbed_until + AFTERMATH_SECONDS >= since and self.disturbed_until >= 0
+
+    def topic_id(self, name):
+        """The id of the latest topic of this name."""
+        return next((topic.topic_id for topic in reversed(self.topics) if topic.name == name), None)
+
+    def logs(self, *, only_writable=False):
+        """Return the topic id and the index of each partition."""
+        topics = self.writable if only_writable else self.topics
+        return {(topic.topic_id, one.index) for topic in topics for one in topic.partitions}
+
+    def source_of(self, topic_name, index, record):
+        """Check a record that a consumer has returned, and find the model's partition that holds it."""
+        for topic in self.topics:
+            for partition in topic.partitions:
+                if (topic.name, partition.index) == (topic_name, index) and int(record.value) in partition.writes:
+                    partition.observe_record(record)
+                    return partition
+        raise Violation("invented record", f"{topic_name}-{index} {record}")
+
+    @contextmanager
+    def patched(self):
+        loop = self.world.loop
+        with ExitStack() as stack:
+            for name in SHARE_MODULES:
+                stack.enter_context(patch(f"ottla.client.share.{name}.real_monotonic", loop.time))
+            stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))
+            stack.enter_context(patch.object(logging.getLogger("ottla.client"), "handlers", [_ClientLog()]))
+            stack.callback(random.setstate, random.getstate())
+            random.seed(self.world.random.random())
+            loop.set_task_factory(_create_task)
+            yield
+
+
+def _create_task(loop, coroutine, **options):
+    """A killed process keeps its tasks, because collecting them would run their `finally` blocks."""
+    task = asyncio.Task(coroutine, loop=loop, **options)
+    tasks = getattr(PROCESS.get(), "tasks", None)
+    if tasks is not None:
+        tasks[task] = None
+        task.add_done_callback(tasks.pop)
+    return task
+
+
+class _ClientLog(logging.Handler):
+    def emit(self, record):
+        warnings = getattr(PROCESS.get(), "warnings", None)
+        if warnings is not None and record.levelno >= logging.WARNING:
+            warnings.append(record.getMessage())
