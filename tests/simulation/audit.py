@@ -56,6 +56,12 @@ class Auditor(Admin):
             pass
         return False
 
+    def check_journals_applied(self):
+        """No fault may make the broker set a journal aside, or report lost data."""
+        kept = [path for path in self.world.machine.disk.contents() if path.endswith(".unapplied")]
+        problems = self.world.machine.process.server.broker.health.problems()
+        require(not kept and all(one.kind != "data-loss" for one in problems), "false alarm", kept, problems)
+
     async def check_ready(self):
         problems = self.world.machine.readiness_problems()
         require(not problems, "false alarm", problems)

@@ -18,7 +18,9 @@ async def corruption(world, auditor):
     await _write_transactions(world, auditor, partition)
     path = max(name for name in machine.disk.contents() if f"/{partition}/" in name and name.endswith(".log"))
     original = machine.disk.read(path)
+    topic.is_tampered_with = True
     offsets = _corrupt(world, path, original, may_zero=await _crash(world, path, original))
+    machine.disk.remove(f"{path.rpartition('/')[0]}/resume-points")  # what they skip is left to the scrubber
     require(await machine.start() is None, "corruption prevents startup")
     if machine.disk.read(path) != original:
         await _check_offline(world, auditor, partition)

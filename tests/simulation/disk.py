@@ -2,7 +2,6 @@
 
 import errno
 import os
-from contextlib import suppress
 from functools import partial
 
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
@@ -31,17 +30,21 @@ class Device:
         self.has_failed_sync = False
         self.can_sync_volume = random.random() < 0.4
         self.triggers = {}
-        """Functions to call just before the operations with these numbers."""
+        """Functions to call once: before the operation with a number or a name, or after the response of an API."""
+        self.has_linked_partitions = random.random() < 0.5
+        self.errors = 0
+        self.on_journal_release = lambda: None
         self.heal()
 
     def heal(self):
         self.capacity_bytes = self.max_open_files = None
-        self.error_rate = self.sync_error_rate = 0
+        self.error_rate = self.sync_error_rate = self.close_error_rate = 0
         self.after_failed_sync = None
         """A function to call just before the operation that follows a failed sync."""
         self.triggers.clear()
 
     def error(self, number, operation, path):
+        self.errors += 1
         self.trace(f"disk: {errno.errorcode[number]} in {operation} {path}")
         return OSError(number, os.strerror(number), path)
 
@@ -63,6 +66,45 @@ class Disk(MemoryFileSystem):
         self.open_files = {}
         self.is_detached = False
         self.sync_fails = self._does_sync_fail
+        self._directory_changes = []
+        """The unsynced creations and renames of directories, as old name or None, and new name."""
+
+    def kill(self):
+        disk = super().kill()
+        disk._directory_changes = list(self._directory_changes)
+        return disk
+
+    def cut_power(self, dice):
+        """Sometimes nothing unsynced survives. A change of a directory survives if a later one depends on it."""
+        if dice.random() < 0.25:
+            names = {path: type(inode)(inode.durable, inode.durable) for path, inode in self._durable_names.items()}
+            for path, inode in names.items():
+                inode.modified_ms = self._durable_names[path].modified_ms
+            disk, survival_rate = self._successor(names), 0
+        else:
+            disk, survival_rate = super().cut_power(dice), 0.5
+        kept = set()
+        for old, new in reversed(self._directory_changes):
+            if kept & {old, new} - {None} or dice.random() < survival_rate:
+                kept |= {old, new}
+            else:
+                self.device.trace("disk: undone:", old, "->", new)
+                disk._names = _undo(disk._names, old, new)
+                disk._directories = set(_undo(dict.fromkeys(disk._directories), old, new))
+        disk._durable_names = dict(disk._names)
+        return disk
+
+    def durable_files(self, part):
+        """Return what a power cut cannot take of the files whose path contains `part`."""
+        names = {path: inode.durable for path, inode in self._durable_names.items() if part in path}
+        for old, new in reversed(self._directory_changes):
+            names = _undo(names, old, new)
+        return names
+
+    def settled_inode(self, path):
+        """Return a file that exists both now and after any power cut, or None."""
+        inode = self._names.get(path)
+        return inode if inode is self._durable_names.get(path) else None
 
     def contents(self):
         """Return every file's bytes by path, without faults."""
@@ -86,7 +128,7 @@ class Disk(MemoryFileSystem):
         if not self.is_detached:
             device.operations += 1
             device.trace("file:", operation, path)
-            if trigger := device.triggers.pop(device.operations, None):
+            if trigger := device.triggers.pop(device.operations, None) or device.triggers.pop(operation, None):
                 trigger()
         if self.is_detached:
             raise PowerCut
@@ -113,8 +155,13 @@ class Disk(MemoryFileSystem):
     size = _fallible(MemoryFileSystem.size)
     modified_ms = _fallible(MemoryFileSystem.modified_ms)
     rename = _fallible(MemoryFileSystem.rename)
-    remove = _fallible(MemoryFileSystem.remove)
     make_read_only = _fallible(MemoryFileSystem.make_read_only)
+
+    def remove(self, path):
+        self.begin("remove", path)
+        super().remove(path)
+        if path.endswith(JOURNAL):
+            self.device.on_journal_release()
 
     def open(self, path, *, create=False):
         self.begin("open", path, opens=True)
@@ -140,6 +187,7 @@ class Disk(MemoryFileSystem):
             self.begin("make_directory", path)
             if not self._free_bytes():
                 raise self.device.error(errno.ENOSPC, "make_directory", path)
+            self._directory_changes.append((None, path))
         super().make_directory(path)
 
     def sync_file(self, path):
@@ -159,7 +207,17 @@ class Disk(MemoryFileSystem):
         self._open_for_sync("sync_directory", path)
         if self._does_sync_fail(path):
             raise self.device.error(errno.EIO, "sync_directory", path)
+        self._sync_entries(path)
+
+    def _sync_entries(self, path):
+        """The removal of a subdirectory is made durable with those of its files."""
         super().sync_directory(path)
+        self._directory_changes = [one for one in self._directory_changes if os.path.dirname(one[1]) != path]
+        for directory in {os.path.dirname(change.path) for change in self._changes} - self._directories:
+            if os.path.dirname(directory) == path:
+                self._directories.add(directory)
+                super().sync_directory(directory)
+                self._directories.remove(directory)
 
     def sync_volume(self, path):
         if not self.device.can_sync_volume:
@@ -168,12 +226,23 @@ class Disk(MemoryFileSystem):
             self._open_for_sync("sync_volume", path)
         except OSError:
             return False
-        for inode in self._names.values():
-            inode.sync()
-        for directory in {os.path.dirname(change.path) for change in self._changes}:
-            with suppress(FileNotFoundError):
-                super().sync_directory(directory)
+        volume = self._volume_of(path)
+        for name, inode in self._names.items():
+            if self._volume_of(name) == volume:
+                inode.sync()
+        for directory in sorted(self._directories):
+            if self._volume_of(directory) == volume:
+                self._sync_entries(directory)
         return True
+
+    def volume_id(self, path):
+        self.begin("volume_id", path)
+        return self._volume_of(path)
+
+    def _volume_of(self, path):
+        """Each log directory is a volume. Some runs have the second partition of each topic on another one."""
+        _, log_directory, partition, *_ = f"{path}/".split("/")
+        return 0 if self.device.has_linked_partitions and partition.endswith("-1") else 1 + (log_directory == "more")
 
     def boot_id(self):
         return str(self.device.boots)
@@ -195,6 +264,7 @@ class Disk(MemoryFileSystem):
         fails = bool(device.sync_error_rate) and device.random.random() < device.sync_error_rate
         if fails:
             device.has_failed_sync = True
+            device.errors += 1
             device.trace(f"disk: failed fsync of {path}")
             if device.after_failed_sync is not None:
                 device.triggers[device.operations + 1] = device.after_failed_sync
@@ -211,6 +281,7 @@ class Disk(MemoryFileSystem):
     def _rename_directory(self, source, target):
         self._directories.add(target)  # a rename needs no space, and cannot fail halfway
         super()._rename_directory(source, target)
+        self._directory_changes.append((source, target))
 
     def _successor(self, names):
         disk = Disk(self._clock, self.device)
@@ -219,10 +290,20 @@ class Disk(MemoryFileSystem):
         return disk
 
 
+def _undo(names, old, new):
+    """Return a dictionary by path as it was before the directory `new` was created, or renamed from `old`."""
+    below = f"{new}/"
+    others = {path: value for path, value in names.items() if not f"{path}/".startswith(below)}
+    if old is None or len(others) == len(names):
+        return others
+    return others | {old + path[len(new) :]: value for path, value in names.items() if path not in others}
+
+
 class DiskFile(MemoryFile):
-    has_write_error = False
+    has_write_error = has_appended = False
 
     def append(self, data):
+        self.has_appended = True
         self._begin("append", may_fail=False)
         self._files.store(self._inode, self._path, data, self.size(), super().append)
 
@@ -231,6 +312,8 @@ class DiskFile(MemoryFile):
         self._files.store(self._inode, self._path, data, position, partial(super().pwrite, position=position))
         if self._path.endswith(JOURNAL):
             self._files.device.journal_writes.append(len(data))
+            if not position:
+                self._files.device.on_journal_release()
 
     def pread(self, size_bytes, position):
         self._begin("pread")
@@ -261,7 +344,13 @@ class DiskFile(MemoryFile):
         device.reserved[self._inode] = max(size_bytes, device.reserved.get(self._inode, 0))
 
     def close(self):
+        """As on NFS, this may be the only call that reports a failed write."""
+        device = self._files.device
         del self._files.open_files[self]
+        may_fail = device.close_error_rate and self.has_appended and self._path.endswith(".log")
+        if may_fail and not self._files.is_detached and device.random.random() < device.close_error_rate:
+            self._inode.fail_sync()
+            raise device.error(errno.EDQUOT, "close", self._path)
 
     def _begin(self, operation, *, may_fail=True):
         self._files.begin(operation, self._path, may_fail=may_fail)

@@ -1,12 +1,24 @@
 """The faults of a run. Each seed enables only some kinds, so that one kind does not always hide another."""
 
 import asyncio
+from functools import partial
 
 from tests.simulation.loop import DAY, HOUR
 
-DISK_FAULTS = ("full_disk", "no_descriptors", "io_errors", "slow_disk")
+DISK_FAULTS = ("full_disk", "no_descriptors", "io_errors", "failed_close", "slow_disk")
 WITHOUT_RESTART = (*DISK_FAULTS, "lost_responses", "disconnect", "client_death", "clock_step")
 KINDS = (*WITHOUT_RESTART, "failed_fsync", "kill", "shutdown", "power_cut")
+RARE_OPERATIONS = (
+    "rename",
+    "remove",
+    "remove_tree",
+    "make_directory",
+    "truncate",
+    "sync_directory",
+    "sync_file",
+    "sync",
+)
+ACKNOWLEDGEMENTS = ("PRODUCE", "OFFSET_COMMIT", "END_TXN", "INIT_PRODUCER_ID", "SHARE_ACKNOWLEDGE", "SYNC_GROUP")
 
 
 class Faults:
@@ -40,14 +52,24 @@ class Faults:
             await asyncio.sleep(self._random.choice((1, 3, 3, 10, 10, 50)))
 
     def _schedule(self, fault):
-        def begin():
-            self._world.trace("fault:", fault.__name__)
-            fault()
-
-        if fault == self.client_death or self._world.chance(0.3):
+        """Begin a fault now, in the middle of whatever the broker does next, or at a moment of a certain kind."""
+        chosen, begin = self._random.random(), partial(self._begin, fault)
+        if fault == self.client_death or chosen < 0.25:
             begin()
-        else:  # in the middle of whatever the broker does next
+        elif chosen < 0.65:
             self._device.triggers[self._device.operations + self._random.randint(1, 25)] = begin
+        else:
+            moments = ACKNOWLEDGEMENTS if fault in self._restarts and chosen < 0.85 else RARE_OPERATIONS
+            self._device.triggers[self._random.choice(moments)] = begin
+
+    def _begin(self, fault):
+        """Another fault often follows while the broker handles this one, or while it starts or stops."""
+        self._world.trace("fault:", fault.__name__)
+        fault()
+        following = self._random.choice(self._kinds)
+        if following != self.client_death and self._world.chance(0.35):
+            operations = self._random.randint(1, self._random.choice((8, 150)))
+            self._device.triggers[self._device.operations + operations] = partial(self._begin, following)
 
     async def _supervise(self):
         if self._must_shut_down:
@@ -75,6 +97,9 @@ class Faults:
 
     def io_errors(self):
         self._device.error_rate = self._random.choice((0.03, 0.2, 1))
+
+    def failed_close(self):
+        self._device.close_error_rate = self._random.choice((0.2, 1))
 
     def failed_fsync(self):
         self._device.sync_error_rate = self._random.choice((0.03, 0.3))

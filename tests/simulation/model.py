@@ -56,6 +56,8 @@ class Write:
     offset: int | None = None
     is_acknowledged: bool = False
     is_tombstone: bool = False
+    sent_at: float = 0
+    """For an offset commit, the monotonic time."""
 
 
 @dataclass(eq=False)
@@ -66,6 +68,8 @@ class Topic:
     partitions: list = field(default_factory=list)
     is_deleted: bool = False
     """Set before the deletion is requested. Nothing is promised from then on."""
+    is_tampered_with: bool = False
+    """Set before a drill changes its files."""
 
     @property
     def is_compacted(self):
@@ -177,6 +181,7 @@ class Partition:
     def new_commit(self, group_id, transaction=None):
         model = self._model
         commit = Write(next(model.serials), model.clock.wall_ms(), transaction or Transaction(COMMITTED))
+        commit.sent_at = model.clock.now
         self.commits.setdefault(group_id, []).append(commit)
         model.committers.setdefault(self.topic.name, {})[group_id] = None
         return commit

@@ -66,6 +66,8 @@ class Transport(asyncio.Transport):
                 self.abort()
 
     def write(self, data):
+        if self._process.is_alive:
+            self._world.durability.check_high_watermarks()
         if self._world.random.random() < self._world.response_loss_rate:
             self.abort()
         self._output += data
@@ -128,7 +130,14 @@ class Connection:
         world.digest.update(data)
         response = read_answer(data, api.response, version, 1)
         world.trace(self._name, "<", response)
+        if trigger := world.device.triggers.pop(api_name, None):  # once the client has seen the response
+            world.loop.call_soon(trigger)
         return response
+
+    @property
+    def transport(self):
+        """The open connection, if any."""
+        return None if self._transport is None or self._transport.is_closing() else self._transport
 
     def close(self):
         if self._transport is not None:

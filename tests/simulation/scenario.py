@@ -21,14 +21,15 @@ from tests.simulation.corruption import corruption
 from tests.simulation.cost import constant_cost
 from tests.simulation.drills import failed_first_batch, freeing_a_full_disk, outage, share_backlog
 from tests.simulation.faults import Faults
-from tests.simulation.loop import DAY, HOUR
+from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
-from tests.simulation.power_cuts import power_cuts
+from tests.simulation.power_cuts import power_cuts, unmounted_partition
 from tests.simulation.settings import JAFKA_TOPIC, topic_settings
 
 DRILLS = {
     power_cuts: 0.04,
+    unmounted_partition: 0.03,
     outage: 0.1,
     failed_first_batch: 0.04,
     share_backlog: 0.04,
@@ -95,6 +96,8 @@ class Scenario:
         groups = [self._choose_group(kind) for kind in (*MEMBERS, "share") if world.chance(0.25)]
         members = [member for group in groups for member in group.members]
         self.faults.victims = clients + members
+        for group in groups:
+            group.is_finishing = False
         for client in (admin, *clients, *members):
             if client.is_idle:
                 client.resume()
@@ -103,6 +106,8 @@ class Scenario:
         await asyncio.sleep(self.random.choice((0, 10, 20)))
         await self.faults.inject(self.random.uniform(10, 50))
         await self._end_faults()
+        for group in groups:
+            group.is_finishing = True
 
         await asyncio.gather(*(client.finish() for client in (admin, *clients) if client.is_alive))
         await auditor.check_writes([one for one in world.model.partitions() if one.writes])
@@ -111,6 +116,7 @@ class Scenario:
         await asyncio.gather(*map(self._finish_group, groups))
         await auditor.check_offsets()
         await world.eventually(auditor.check_health)
+        auditor.check_journals_applied()
 
     async def _finish_group(self, group):
         async def check_liveness():
@@ -121,6 +127,8 @@ class Scenario:
 
         members = [member for member in group.members if member.is_alive]
         await asyncio.gather(*(member.wait_for_progress() for member in members))
+        if members and group.has_offsets and self.world.model.offsets_retention_ms == MINUTE * 1000:
+            await asyncio.sleep(MINUTE)  # the members no longer commit, but their offsets must stay
         await self.world.eventually(check_liveness)
         for member in members:
             member.kill()

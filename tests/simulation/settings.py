@@ -27,7 +27,7 @@ BROKER = {
     "metadata.max.retention.ms": (5_000, HOUR * 1000),
     "metadata.log.max.snapshot.interval.ms": (3_000, MINUTE * 1000),
     "metadata.log.max.record.bytes.between.snapshots": (500,),
-    "offsets.retention.minutes": (60, 90 * DAY // MINUTE),
+    "offsets.retention.minutes": (1, 1, 60, 90 * DAY // MINUTE),
     "transactional.id.expiration.ms": (DAY * 1000,),
     "group.initial.rebalance.delay.ms": (0,),
     "share.coordinator.snapshot.update.records.per.snapshot": (3,),
@@ -55,7 +55,10 @@ def choose(random, options):
 def broker_settings(random):
     if random.random() < 0.1:
         return dict(REQUIRED)
-    return REQUIRED | dict.fromkeys(SHARD_COUNTS, random.choice((1, 2, 4))) | choose(random, BROKER)
+    chosen = choose(random, BROKER)
+    if chosen.get("offsets.retention.minutes") == 1:  # so that offsets could expire while their group is running
+        chosen["offsets.retention.check.interval.ms"] = 7_000
+    return REQUIRED | dict.fromkeys(SHARD_COUNTS, random.choice((1, 2, 4))) | chosen
 
 
 def topic_settings(random, name=None):

@@ -9,11 +9,13 @@ from random import Random
 from unittest.mock import patch
 
 from tests.simulation.disk import Device
+from tests.simulation.durability import Durability
 from tests.simulation.loop import HOUR, MINUTE, SimulatedLoop, SimulatedThreads
 from tests.simulation.machine import Machine
 from tests.simulation.model import Model, Violation
 from tests.simulation.network import SimulatedListener
 from tests.simulation.settings import REQUIRED, broker_settings
+from tests.simulation.thresholds import shrink_thresholds
 
 RECOVERY_SECONDS = 10 * MINUTE
 """How long anything may take without faults. The longest timeout in the protocols is five minutes."""
@@ -21,12 +23,13 @@ RECOVERY_SECONDS = 10 * MINUTE
 
 class World:
     def __init__(self, seed, *, settings=None, is_traced=False):
-        """`settings` replaces the broker settings that the seed would choose."""
+        """`settings` replaces the broker settings that the seed would choose, and keeps the real thresholds."""
         self.random = Random(seed)
         self.is_traced = is_traced
         self.digest = hashlib.sha256()
         """Of all responses, to show that a replay is exact."""
         self.settings = broker_settings(self.random) if settings is None else REQUIRED | settings
+        self.thresholds = shrink_thresholds(self.random) if settings is None else {}
         self.has_metrics = self.chance(0.4)  # they disable the fast paths, and a scrape opens every log
         self.has_jafka_topic = self.chance(0.3)
         self.response_loss_rate = 0
@@ -37,6 +40,8 @@ class World:
         self.device = Device(self.random, self.trace)
         self.machine = Machine(self)
         self.model = Model(self.loop, self.settings)
+        self.durability = Durability(self)
+        self.device.on_journal_release = self.durability.check_everything
 
     def chance(self, probability):
         return self.random.random() < probability
@@ -74,6 +79,7 @@ class World:
             "ottla.metrics.broker.LOOP_PROBE_SECONDS": HOUR,
             "os.urandom": Random(self.random.random()).randbytes,
             "time.sleep": self.threads.sleep,
+            **self.thresholds,
         }
         if self.device.can_sync_volume:  # recover as with hundreds of logs
             replacements |= {"ottla.storage.loader.MANY_LOGS": 1, "ottla.storage.journal.replay._MANY_SEGMENTS": 1}
@@ -83,7 +89,7 @@ class World:
             stack.enter_context(patch.multiple(logger, handlers=[_BrokerLog(self)], propagate=False))
             gc.disable()  # a collection would run the `finally` blocks of dead processes at arbitrary times
             stack.callback(gc.enable)
-            self.trace("settings:", self.settings)
+            self.trace("settings:", self.settings, self.thresholds)
             return self.loop.run(scenario(self))
 
 

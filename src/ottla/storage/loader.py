@@ -46,7 +46,7 @@ RECOVERY_OPEN_FILES: Final = 16
 """The limit on open segment files of one log during recovery."""
 MANY_LOGS = 256  # not `Final`, which compilation would inline: the simulation lowers it
 """Up to this many logs per volume are synced individually: syncing the volume also waits for other programs."""
-DEFERRED_BYTES: Final = 256 * 1024
+DEFERRED_BYTES = 256 * 1024  # not `Final`: the simulation lowers it
 """The most data that a deferred recovery validates, since it runs on the event loop."""
 
 

@@ -42,10 +42,13 @@ class Admin(Client):
         configs = [{"name": setting, "value": str(value)} for setting, value in settings.items()]
         request = {"name": name, "num_partitions": count, "replication_factor": 1, "configs": configs}
         (result,) = (await self.call("CREATE_TOPICS", topics=[request], timeout_ms=30_000)).topics
-        if result.error_code == errors.TopicAlreadyExists.code:
+        is_retry = result.error_code == errors.TopicAlreadyExists.code
+        if is_retry:
             (result,) = (await self.call("METADATA", topics=[{"name": name}], allow_auto_topic_creation=False)).topics
         check(result.error_code)
         topic = Topic(name, result.topic_id, settings)
+        if not is_retry:
+            self.world.durability.check_topic(topic)
         self.model.grow(topic, count)
         return topic
 
@@ -54,6 +57,8 @@ class Admin(Client):
             self.model.delete(topic)
         response = await self.call("DELETE_TOPICS", 5, topic_names=[topic.name], timeout_ms=30_000)
         _check_unless(response.responses[0].error_code, errors.UnknownTopicOrPartition)
+        if not response.responses[0].error_code:
+            self.world.durability.check_topic(topic)
 
     async def grow(self, topic):
         count = len(topic.partitions) + 1

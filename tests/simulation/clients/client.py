@@ -156,6 +156,8 @@ class Client:
         check(result.error_code)
         for offset, write in enumerate(writes, result.base_offset):
             partition.observe_offset(write, offset)
+            write.is_acknowledged = True
+        self.world.durability.check_records(partition, [write.offset for write in writes])
 
     async def append(self, partition, count=1):
         """Produce new records without a producer id."""
@@ -198,10 +200,13 @@ class Client:
     async def commit_offset(self, group_id, partition, **member):
         check_exists(partition)
         commit = partition.new_commit(group_id)
-        topics = topics_field(partition, committed_offset=commit.serial)
+        metadata = f"<{commit.serial}>"
+        topics = topics_field(partition, committed_offset=commit.serial, committed_metadata=metadata)
         response = await self.call("OFFSET_COMMIT", 9, group_id=group_id, topics=topics, **member)
         check(response.topics[0].partitions[0].error_code)
         commit.is_acknowledged = True
+        if not partition.topic.is_deleted:
+            self.world.durability.check_commit(metadata)
 
     async def check_committed_offsets(self, group_id, topic):
         partitions = list(topic.partitions)

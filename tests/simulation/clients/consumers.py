@@ -1,10 +1,13 @@
 """A standalone consumer, and the members of classic, consumer and streams groups."""
 
+from contextlib import suppress
+
 from ottla import errors
 from ottla.protocol.codec import decode
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment
 from ottla.protocol.internal.framing import encode_versioned
 from tests.simulation.clients.client import FETCH_BYTES, GROUP, Client, check_exists, topics_field
+from tests.simulation.leases import Leases
 from tests.simulation.model import require
 from tests.simulation.network import check
 from tests.support.group_wire import subscription
@@ -12,6 +15,7 @@ from tests.support.share import build
 from tests.support.streams import subtopology, topology
 
 REBALANCE_TIMEOUT_MS = 30_000
+CLASSIC_SESSION_TIMEOUT_MS = 20_000
 
 
 class Consumer(Client):
@@ -77,10 +81,15 @@ class SessionConsumer(Client):
 class Group:
     """Members of one type that subscribe to one topic name."""
 
+    has_offsets = True
+
     def __init__(self, world, name, member_class, topic_name, size):
         self.model = world.model
         self.name = name
         self.topic_name = topic_name
+        self.is_classic = member_class is ClassicMember
+        self.is_finishing = False
+        self.leases = Leases(world.loop)
         self.members = [member_class(world, f"{name}.{number}", self) for number in range(size)]
 
     def partitions(self):
@@ -108,6 +117,8 @@ class Member(Client):
         errors.UnreleasedInstanceId,
         errors.FencedInstanceId,
     )
+    LEASE_MS = REBALANCE_TIMEOUT_MS
+    """The shorter of the session and rebalance timeouts."""
 
     def __init__(self, world, name, group):
         self.group = group
@@ -117,6 +128,8 @@ class Member(Client):
         super().__init__(world, name)
 
     def start(self):
+        if self.instance_id is not None:
+            self.group.leases.end(self.member_id)
         self.member_id = f"{self.name}.{next(self.model.serials)}"
         super().start()
 
@@ -137,24 +150,70 @@ class Member(Client):
     async def step(self):
         if not self.epoch:
             await self.find_coordinator(GROUP, self.group.name)
-        await self.heartbeat()
+        await self._renew_lease()
         if partitions := self.assigned_partitions():
             await self.consume(partitions)
 
+    async def _renew_lease(self):
+        leases, sent_at, member_id = self.group.leases, self.world.loop.now, self.member_id
+        leases.report(member_id, self.owned())
+        try:
+            await self.heartbeat()
+        except (errors.UnknownMemberId, errors.GroupIdNotFound):
+            require(not leases.holds(member_id), "evicted too early", member_id)
+            raise
+        leases.grant(self.member_id, self.owned(), sent_at + self.LEASE_MS / 1000)
+
+    def owned(self):
+        return set(self.assigned_partitions())
+
     async def consume(self, partitions):
-        if self.world.chance(0.3):
-            await self.commit_offset(self.group.name, self.random.choice(partitions), **self.identity)
+        partition = self.random.choice(partitions)
+        if self.world.chance(0.15):
+            await self._check_offset_is_kept(partition)
+        elif self.world.chance(0.3) and not self.group.is_finishing:
+            await self.commit_offset(self.group.name, partition, **self.identity)
+        elif self.world.chance(0.03):
+            await self._check_is_fenced(partition)
+
+    async def _check_offset_is_kept(self, partition):
+        commits = [one for one in partition.commits.get(self.group.name, ()) if one.is_acknowledged]
+        response = await self.call("OFFSET_FETCH", 7, group_id=self.group.name, topics=topics_field(partition))
+        check_exists(partition)
+        check(response.error_code)
+        (result,) = response.topics[0].partitions
+        check(result.error_code)
+        if commits and self.group.leases.is_subscribed_since(commits[-1].sent_at):
+            require(result.committed_offset >= 0, "offset expired too early", self.group.name, partition)
+            if self.group.is_classic:  # its retention starts only when it becomes empty
+                commits[-1].timestamp_ms = self.world.loop.wall_ms()
+
+    async def _check_is_fenced(self, partition):
+        """A commit with another epoch is refused. Only a classic group refuses every earlier one."""
+        epoch = self.epoch - 1 if self.group.is_classic else self.epoch + 1_000
+        with suppress(*self.RESETTING_ERRORS):
+            identity = self.identity | {"generation_id_or_member_epoch": epoch}
+            await self.commit_offset(self.group.name, partition, **identity)
+            require(False, "unfenced commit", self.member_id, "in epoch", epoch, "of", self.epoch)
 
 
 class ClassicMember(Member):
+    LEASE_MS = CLASSIC_SESSION_TIMEOUT_MS
+
     def reset(self):
+        if self.instance_id is not None:
+            self.group.leases.end(self.member_id)
         super().reset()
         self.member_id = ""
         self.must_join = True
-        self.partition_count = 0
+        self.joined_partitions = []
 
     def assigned_partitions(self):
         return [one for one in self.group.partitions() if one.index in self.assignment]
+
+    def owned(self):
+        """The assignment has names, which may mean a deleted topic."""
+        return {one for one in self.joined_partitions if one.index in self.assignment}
 
     async def step(self):
         try:
@@ -163,17 +222,18 @@ class ClassicMember(Member):
             self.must_join, self.assignment = True, []
 
     async def heartbeat(self):
-        if self.must_join or self.partition_count != len(self.group.partitions()):
+        if self.must_join or self.joined_partitions != self.group.partitions():
             await self._join()
         else:
             check((await self.send("HEARTBEAT")).error_code)
 
     async def _join(self):
         self.must_join, self.assignment = True, []
-        self.partition_count = len(self.group.partitions())
+        self.group.leases.report(self.member_id, set())
+        self.joined_partitions = self.group.partitions()
         joined = await self.send(
             "JOIN_GROUP",
-            session_timeout_ms=20_000,
+            session_timeout_ms=CLASSIC_SESSION_TIMEOUT_MS,
             rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
             protocol_type="consumer",
             protocols=[{"name": "roundrobin", "metadata": subscription(self.group.topic_name)}],
@@ -183,7 +243,7 @@ class ClassicMember(Member):
             return await self._join()
         check(joined.error_code)
         self.member_id, self.epoch = joined.member_id, joined.generation_id
-        count, size = self.partition_count, len(joined.members)
+        count, size = len(self.joined_partitions), len(joined.members)
         assignments = [
             {"member_id": member.member_id, "assignment": self._encode(range(number, count, size))}
             for number, member in enumerate(joined.members)
@@ -201,6 +261,7 @@ class ClassicMember(Member):
         return encode_versioned(build(ConsumerProtocolAssignment, {"assigned_partitions": topics}), 0)
 
     async def leave(self):
+        self.group.leases.end(self.member_id)
         await self.send("LEAVE_GROUP", member_id="", members=[self.identity])
 
 
@@ -224,12 +285,14 @@ class ConsumerMember(Member):
             **self.subscription(),
         )
         check(response.error_code)
+        require(response.member_epoch >= self.epoch, "decreasing epoch", self.member_id, self.epoch, response)
         self.epoch = response.member_epoch
         if response.assignment is not None:
             topics = response.assignment.topic_partitions
             self.assignment = [{"topic_id": one.topic_id, "partitions": list(one.partitions)} for one in topics]
 
     async def leave(self):
+        self.group.leases.end(self.member_id)
         await self.send(self.API, member_epoch=-1)
 
 
@@ -241,6 +304,9 @@ def any_member(world, name, group):
 class StreamsMember(ConsumerMember):
     API = "STREAMS_GROUP_HEARTBEAT"
     RESETTING_ERRORS = (*Member.RESETTING_ERRORS, errors.InvalidRequest)  # the topic was recreated with fewer tasks
+
+    def owned(self):
+        return {index for task in self.assignment for index in task.partitions}
 
     def assigned_partitions(self):
         return [one for one in self.group.partitions() if any(one.index in it.partitions for it in self.assignment)]

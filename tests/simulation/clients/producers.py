@@ -7,9 +7,10 @@ from copy import copy
 from itertools import pairwise
 
 from ottla import errors
+from ottla.model import TRANSACTION_TOPIC
 from tests.simulation.clients.client import GROUP, TRANSACTION, Client, check_exists, topics_field
 from tests.simulation.loop import DAY
-from tests.simulation.model import Transaction, require
+from tests.simulation.model import OPEN, Transaction, require
 from tests.simulation.network import check
 from tests.simulation.settings import JAFKA_TOPIC
 
@@ -154,10 +155,13 @@ class TransactionalProducer(Producer):
         commit.is_acknowledged = True
 
     async def end(self, transaction, *, commit):
+        is_first_commit = commit and transaction.state == OPEN
+        progress = self.world.durability.progress_of(TRANSACTION_TOPIC) if is_first_commit else None
         if commit:
             transaction.request_commit()
         response = await self.call("END_TXN", 5 if self.bumps_epoch else 3, **self._fields(), committed=commit)
         check(response.error_code)
+        self.world.durability.check_progress(TRANSACTION_TOPIC, progress, f"the commit of {self.name}")
         if commit:
             transaction.observe_commit(f"{self.name} committed")
         if self.bumps_epoch:

@@ -22,7 +22,7 @@ from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import CLEANED_SUFFIX, LOG_OVERHEAD_BYTES, LOG_SUFFIX, OFFSET_INDEX_SUFFIX, Segment
 
-READ_BYTES: Final = 1 << 20
+READ_BYTES = 1 << 20  # not `Final`: the simulation lowers it
 _LENGTH_AT: Final = 8
 _ANY_SIZE: Final = 2**31 - 1
 

@@ -29,7 +29,7 @@ from ottla.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 
-MAX_CONCURRENT_FLUSHES: Final = 64
+MAX_CONCURRENT_FLUSHES = 64  # not `Final`: the simulation lowers it
 """Limits concurrent flushes, because each keeps its files open."""
 _DEFERRED_DIVISOR: Final = 8
 """Deferred flushes get this fraction of them. More would delay the others in the disk's queue."""

@@ -17,7 +17,7 @@ _log = logging.getLogger(__name__)
 
 _RESERVED_DESCRIPTORS: Final = 256
 """Kept for sockets, checkpoints and index files."""
-_MIN_OPEN_FILES: Final = 16
+_MIN_OPEN_FILES = 16  # not `Final`: the simulation lowers it
 
 
 class SegmentFile:

@@ -77,7 +77,8 @@ class Journals:
         journal = self._by_directory.get(location.directory)
         if journal is not None and location.topic_id != ZERO_TOPIC_ID:
             log.journal = JournaledLog(journal, log, location.topic_id)
-            # Replay finds the log by this file, which an earlier run may have left unsynced.
+        if self._context.syncs_appends:
+            # An earlier run may have left it unsynced. Replay needs it, and a later topic adopts a log without it.
             log.pending_flush.add_created([f"{log.directory}/{PARTITION_METADATA}"], [log.directory])
 
     def observe(self, observer: Callable[[float], None]) -> None:

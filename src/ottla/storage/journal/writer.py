@@ -27,9 +27,9 @@ from ottla.storage.logdir.directory import LogDirectory
 
 _log = logging.getLogger(__name__)
 
-MAX_ENTRY_BYTES: Final = 64 * 1024
+MAX_ENTRY_BYTES = 64 * 1024  # not `Final`: the simulation lowers it
 """Writing more than this twice costs more than syncing the segment."""
-LONE_COMMITS: Final = 64
+LONE_COMMITS = 64  # not `Final`: the simulation lowers it
 """After this many commits in a row, a log is flushed: it shares no sync, so a second write would only cost CPU."""
 BYTES_PER_FLUSH: Final = 256 * 1024
 """Filling this much of a new journal costs about one flush. It is created once flushes have cost as much as it will."""

@@ -23,7 +23,7 @@ from ottla.storage.fs.files import FileSystem
 
 _OFFSET_ENTRY_BYTES: Final = 8
 _TIME_ENTRY_BYTES: Final = 12
-_WARM_ENTRIES: Final = 8192 // _OFFSET_ENTRY_BYTES
+_WARM_ENTRIES = 8192 // _OFFSET_ENTRY_BYTES  # not `Final`: the simulation lowers it
 """The tail of an index that Kafka searches first, because it is most likely cached."""
 MAX_RELATIVE_OFFSET: Final = 2**31 - 1
 MAX_POSITION: Final = 2**31 - 1

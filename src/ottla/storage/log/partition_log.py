@@ -60,7 +60,7 @@ _stamp: Final = struct.Struct(">qii").pack_into
 
 _MAX_UNBOXED: Final = 2**61
 """Compiled code compares larger numbers as objects."""
-_MAX_UNFLUSHED_SEGMENTS: Final = 8
+_MAX_UNFLUSHED_SEGMENTS = 8  # not `Final`: the simulation lowers it
 """A flush holds a descriptor for each rolled segment."""
 _LENGTH_END: Final = 12
 """The position from which a batch's length is counted."""

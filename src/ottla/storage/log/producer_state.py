@@ -52,7 +52,7 @@ _LAST_OFFSET_AT: Final = 4
 _NO_BATCH: Final = _BATCH.pack(NO_SEQUENCE, NO_OFFSET, 0, NO_TIMESTAMP_MS)
 
 _NO_OLDEST_MS: Final = 2**61
-_SNAPSHOT_CHUNK_BYTES: Final = 64 * 1024
+_SNAPSHOT_CHUNK_BYTES = 64 * 1024  # not `Final`: the simulation lowers it
 _SNAPSHOT_VERSION: Final = 1
 _SNAPSHOT_HEAD: Final = struct.Struct(">hI")
 _SNAPSHOT_COUNT: Final = struct.Struct(">i")

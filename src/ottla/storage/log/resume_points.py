@@ -21,8 +21,8 @@ from ottla.storage.log.segment import Segment, SegmentPrefix
 from ottla.storage.log.txn_index import decode_aborted
 
 FILE_NAME: Final = "resume-points"
-INTERVAL_BYTES: Final = 1024 * 1024
-_INTERVAL_BYTES_PER_PRODUCER: Final = 16 * 1024
+INTERVAL_BYTES = 1024 * 1024  # not `Final`: the simulation lowers it
+_INTERVAL_BYTES_PER_PRODUCER = 16 * 1024  # not `Final`: the simulation lowers it
 """Every point repeats all producers. This keeps them to about 1% of the segment."""
 
 _VERSION: Final = 1

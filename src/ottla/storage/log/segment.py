@@ -47,8 +47,8 @@ _HEAD_BYTES: Final = 43
 _LEGACY_TIMESTAMP_AT: Final = 18
 _MIN_LENGTH: Final = 14
 _HEADER_TO_MAGIC_BYTES: Final = 17
-_WALK_BYTES: Final = 8 * 1024
-_TAIL_BATCHES: Final = 256
+_WALK_BYTES = 8 * 1024  # not `Final`: the simulation lowers it
+_TAIL_BATCHES = 256  # not `Final`: the simulation lowers it
 
 
 @final

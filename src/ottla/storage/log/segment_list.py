@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 from ottla.engine import AbortedTransaction
 from ottla.storage.log.segment import Segment
 
-_WARM_SEGMENTS: Final = 4
+_WARM_SEGMENTS = 4  # not `Final`: the simulation lowers it
 """How many inactive segments of a log keep their indexes in memory."""
 
 

@@ -1,0 +1,1 @@
+"""Faults that are planted in the source, to test that the simulation notices them."""

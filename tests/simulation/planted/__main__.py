@@ -1,0 +1,44 @@
+"""Plant one fault, and run CI's seeds until one catches it: `python -m tests.simulation.planted NAME`."""
+
+import argparse
+import os
+import sys
+from importlib.machinery import SourceFileLoader
+
+from tests.simulation.planted.catalog import PLANTED, SOURCE
+
+CI_SEEDS = range(1, 301)
+MISTAKES = ("NameError", "AttributeError", "TypeError")
+"""These show a badly planted fault rather than a good check."""
+
+
+def plant(fault):
+    """Change the module as it is imported. Nothing is written, not even its bytecode."""
+    path, source, get_code = str(SOURCE / "ottla" / fault.path), fault.source(), SourceFileLoader.get_code
+    SourceFileLoader.get_code = lambda loader, name: (
+        compile(source, path, "exec", dont_inherit=True) if loader.path == path else get_code(loader, name)
+    )
+    sys.path.insert(0, str(SOURCE))  # ahead of a compiled installation
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.planted", description=__doc__)
+    parser.add_argument("name", choices=PLANTED, metavar="NAME", help="%(choices)s")
+    name = parser.parse_args().name
+    fault = PLANTED[name]
+    plant(fault)
+    from tests.simulation.__main__ import check_seed  # imports the broker
+
+    for seed in dict.fromkeys([fault.seed, *CI_SEEDS]):
+        failure, _ = check_seed(seed, argparse.Namespace(trace=False, without=()))
+        if failure is not None:
+            print(f"{name}: seed {seed} {failure}")
+            return any(f": {mistake}: " in failure for mistake in MISTAKES)
+    print(f"{name}: no seed has caught it")
+    return True
+
+
+if __name__ == "__main__":
+    if os.environ.get("PYTHONHASHSEED") != "0":  # it decides the order of sets
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | {"PYTHONHASHSEED": "0"})
+    sys.exit(main())

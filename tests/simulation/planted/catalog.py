@@ -1,0 +1,114 @@
+"""The planted faults. Each replaces a text that occurs exactly once in a file below `src/ottla/`."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+SOURCE = Path(__file__).parents[3] / "src"
+
+
+class Planted(NamedTuple):
+    path: str
+    old: str
+    new: str
+    seed: int = 1
+    """The last one known to catch it, which is tried first."""
+
+    def source(self):
+        text = (SOURCE / "ottla" / self.path).read_text()
+        count = text.count(self.old)
+        assert count == 1, f"{self.path} contains {self.old!r} {count} times (expected once); update the planted fault"
+        return text.replace(self.old, self.new)
+
+
+WRITER, REPLAY = "storage/journal/writer.py", "storage/journal/replay.py"
+LOG, WINDOW = "storage/log/partition_log.py", "broker/share/window.py"
+PLANTED = {
+    # The journal
+    "frame_is_not_synced": Planted(WRITER, "self._context.offload.sync([(file.frames, done)])", "done(None)"),
+    "frame_acknowledges_later_appends": Planted(
+        WRITER, "mark_durable(link.journaled_offset)", "mark_durable(link.log.log_end_offset)"
+    ),
+    "earlier_flush_ends_checkpoint": Planted(
+        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:"
+    ),
+    "release_awaits_no_flush": Planted(WRITER, " and not self._unsynced and", " and"),
+    "entry_before_roll_is_durable": Planted(WRITER, "if active is not self.segment or", "if self.segment is None or"),
+    "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", ""),
+    "replay_forgets_missing_partitions": Planted(REPLAY, "if self._problems or self._missing:", "if self._problems:"),
+    "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0"),
+    # Flushes
+    "new_partition_parent_is_not_synced": Planted(
+        "storage/flush/flusher.py",
+        "self._directories += directories",
+        "self._directories += [path for path in directories if '-' in path]",
+    ),
+    "roll_does_not_sync_its_directory": Planted(
+        "storage/log/pending_flush.py", "            work.add_paths((), [directory])\n", ""
+    ),
+    "rolled_segment_is_not_synced": Planted(LOG, "[*self.pending_flush.rolled, self.active]", "[self.active]"),
+    "flush_acknowledges_later_appends": Planted(
+        LOG, "self.mark_durable(end_offset)", "self.mark_durable(self.log_end_offset)"
+    ),
+    "close_error_is_ignored": Planted(
+        "storage/fs/file_cache.py", "self.close_error = error.with_traceback(None)", "pass"
+    ),
+    "metadata_is_not_synced_under_os": Planted(
+        "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False"
+    ),
+    "coordinator_does_not_await_its_log": Planted("broker/runtime/shards.py", "self._pending = ticket", "pass"),
+    # Retention and compaction
+    "retention_ignores_age": Planted(
+        "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)"
+    ),
+    "compaction_drops_latest_value": Planted(
+        "storage/cleanup/compaction_filter.py",
+        "record.offset < self._offsets.get",
+        "record.offset <= self._offsets.get",
+    ),
+    "compaction_keeps_aborted_records": Planted(
+        "storage/cleanup/compaction_filter.py",
+        "self._observed.add(batch.producer_id)\n            return True",
+        "return False",
+    ),
+    # Producers
+    "retry_is_stored_again": Planted(LOG, "if duplicate is not None:", "if False:"),
+    "stable_offset_ignores_transactions": Planted(
+        LOG, "return max(first_unstable_offset, self.log_start_offset)", "pass"
+    ),
+    # Groups
+    "offsets_of_live_group_expire": Planted(
+        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True"
+    ),
+    "classic_retention_counts_from_commit": Planted(
+        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0"
+    ),
+    "held_partition_is_granted": Planted(
+        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()"
+    ),
+    "revocation_is_not_awaited": Planted(
+        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:"
+    ),
+    "session_ends_early": Planted(
+        "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)'
+    ),
+    "classic_session_ends_early": Planted(
+        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)"
+    ),
+    "old_generation_may_commit": Planted(
+        "broker/groups/classic/group.py",
+        "if generation_id != self.generation_id:",
+        "if generation_id > self.generation_id:",
+    ),
+    "future_epoch_may_commit": Planted(
+        "broker/groups/modern/ownership.py", "if claim.epoch > member.member_epoch:", "if False:"
+    ),
+    # Share groups
+    "lock_expires_early": Planted(
+        "broker/share/share_partition.py", "monotonic() + rules.lock_ms / 1000", "monotonic() + rules.lock_ms / 4000"
+    ),
+    "released_record_is_archived": Planted(
+        WINDOW, "span.delivery_count < rules.delivery_limit", "span.delivery_count < 2"
+    ),
+    "delivery_is_not_counted": Planted(WINDOW, "span.delivery_count += 1", "span.delivery_count = 1"),
+    "rejected_record_returns": Planted(WINDOW, "if kind == AcknowledgeType.RELEASE and ", "if "),
+}

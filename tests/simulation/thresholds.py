@@ -1,0 +1,58 @@
+"""The sizes at which the broker changes its method. A run's data is tiny, so seeds shrink them to cross them all."""
+
+THRESHOLDS = {
+    "broker.groups.offset_commits.RECORDS_PER_BATCH": (1, 2),
+    "broker.metadata.controller.MANY_PARTITIONS": (1,),
+    "broker.metadata.controller.PARTITIONS_PER_BATCH": (2,),
+    "broker.metadata.producer_ids.PRODUCER_IDS_PER_BLOCK": (1, 3),
+    "broker.runtime.shards.RECORDS_PER_STEP": (1, 5),
+    "broker.runtime.waiting.TASKS_PER_STEP": (1,),
+    "broker.share.log_reader.FIRST_READ_BYTES": (100,),
+    "broker.share.log_reader.MAX_CHUNK_BYTES": (300,),
+    "broker.transactions.participant.PARTITIONS_PER_STEP": (1,),
+    "storage.cleanup.cleaner.CHUNK_BYTES": (200,),
+    "storage.cleanup.compaction.READ_BYTES": (100, 500),
+    "storage.cleanup.retention._LOGS_PER_STEP": (2,),
+    "storage.flush.failure_marker._COPY_BYTES": (300,),
+    "storage.flush.flusher.MAX_CONCURRENT_FLUSHES": (2, 3),
+    "storage.fs.file_cache._MIN_OPEN_FILES": (1, 3),
+    "storage.jafka.manager.RETENTION_BATCH_SIZE": (1,),
+    "storage.jafka.mirror._MAX_APPENDED_ENTRIES": (2,),
+    "storage.jafka.segment.READ_BYTES": (64,),
+    "storage.jafka.topic_log.ENTRY_EVERY_BYTES": (30,),
+    "storage.jafka.topic_log.READ_BYTES": (100,),
+    "storage.journal.writer.LONE_COMMITS": (1, 2),
+    "storage.journal.writer.MAX_ENTRY_BYTES": (85, 150),
+    "storage.kraft.recovery_point._MAX_ENTRIES": (3,),
+    "storage.kraft.segments._READ_BYTES": (200,),
+    "storage.kraft.snapshots._BATCH_BYTES": (300,),
+    "storage.loader.DEFERRED_BYTES": (300,),
+    "storage.log.corruption._COPY_BYTES": (100,),
+    "storage.log.index._WARM_ENTRIES": (2,),
+    "storage.log.partition_log._MAX_UNFLUSHED_SEGMENTS": (1, 2),
+    "storage.log.producer_state._SNAPSHOT_CHUNK_BYTES": (50,),
+    "storage.log.resume_points.INTERVAL_BYTES": (1, 300),
+    "storage.log.scan._SEARCH_BYTES": (100,),
+    "storage.log.segment._TAIL_BATCHES": (1, 2),
+    "storage.log.segment._WALK_BYTES": (100,),
+    "storage.log.segment_list._WARM_SEGMENTS": (1,),
+    "storage.partitions.creation.MAX_INLINE_CREATIONS": (1,),
+    "storage.partitions.future_log.REMAINDER_BYTES": (100,),
+    "storage.partitions.moves.CHUNK_BYTES": (150,),
+    "storage.scrubber.STEP_BYTES": (40_000,),
+    "storage.state_store.LOAD_BYTES": (100, 500),
+}
+"""Those in compiled modules must not be `Final`, which compilation would inline."""
+IMPLIED = {
+    "storage.log.resume_points.INTERVAL_BYTES": "storage.log.resume_points._INTERVAL_BYTES_PER_PRODUCER",
+    "storage.partitions.moves.CHUNK_BYTES": "storage.partitions.moves.MIN_CHUNK_BYTES",
+}
+"""Lower bounds that must shrink too."""
+
+
+def shrink_thresholds(random):
+    """Return the new values by dotted name."""
+    share = random.choice((0, 0.3, 0.6, 0.6))
+    chosen = {name: random.choice(values) for name, values in THRESHOLDS.items() if random.random() < share}
+    chosen |= {bound: 1 for name, bound in IMPLIED.items() if name in chosen}
+    return {f"ottla.{name}": value for name, value in chosen.items()}
