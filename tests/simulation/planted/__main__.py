@@ -27,10 +27,11 @@ def main():
     name = parser.parse_args().name
     fault = PLANTED[name]
     plant(fault)
-    from tests.simulation.__main__ import check_seed  # imports the broker
+    from tests.simulation.runner import check_seed  # these import the broker
+    from tests.simulation.scenario import Scenario
 
     for seed in dict.fromkeys([fault.seed, *CI_SEEDS]):
-        failure, _ = check_seed(seed, argparse.Namespace(trace=False, without=()))
+        failure, _ = check_seed(seed, argparse.Namespace(scenario=Scenario, trace=False, without=()))
         if failure is not None:
             print(f"{name}: seed {seed} {failure}")
             return any(f": {mistake}: " in failure for mistake in MISTAKES)
