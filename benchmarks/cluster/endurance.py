@@ -1,8 +1,9 @@
 """The size of the tables while producers exceed the inline budget, with a backup's snapshot held for part of the time.
 
-python -m benchmarks.cluster.endurance [--minutes 20] [--budget-mib 64] [--backup 10 15]
+python -m benchmarks.cluster.endurance [--minutes 20] [--budget-mib 64] [--backup 10 15] [--database-store MB_PER_S]
 
-PostgreSQL has its default settings. The store is a folder, and retention keeps it small.
+PostgreSQL has its default settings. The store is a folder, and retention keeps it small. With --database-store the
+objects are in the database too, producers send at that rate, and retention keeps three minutes.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ _SAMPLE: Final = """select pg_database_size(current_database()), pg_current_wal_
     count(*), coalesce(sum(length(inline_bytes)), 0), (select count(*) from ottla.garbage) from ottla.wal"""
 
 
-async def run(brokers: Brokers, url: str, budget: int, minutes: int, backup_minutes: range) -> None:
-    leaders = brokers.create_topic("load", 24)
+async def run(brokers: Brokers, url: str, rate: float, partitions: int, minutes: int, backup_minutes: range) -> None:
+    leaders = brokers.create_topic("load", partitions)
     connection, backup = await asyncpg.connect(url), await asyncpg.connect(url)
     print("| Minute | Produced, MiB/s | Logged, MiB/s | Database, MiB | Live inline, MiB | WAL rows | Garbage rows |")
     print("|--:" * 7 + "|")
@@ -39,7 +40,7 @@ async def run(brokers: Brokers, url: str, budget: int, minutes: int, backup_minu
             )
         rates, began = [], time.monotonic()
         while not rates or time.monotonic() < started + 60 * (minute + 1):
-            rates.append(loads.paced_produce(brokers, "load", leaders, budget * OVERLOAD, 5))
+            rates.append(loads.paced_produce(brokers, "load", leaders, rate, 5))
         size, logged, rows, live, garbage = await connection.fetchrow(_SAMPLE)
         log_rate, logged_before = float(logged - logged_before) / (time.monotonic() - began), logged
         sizes = " | ".join(f"{value / 2**20:,.1f}" for value in (harmonic_mean(rates), log_rate, size, live))
@@ -52,21 +53,29 @@ def main() -> None:
     parser.add_argument("--minutes", type=int, default=20)
     parser.add_argument("--budget-mib", type=int, default=64, help="the inline budget in MiB/s")
     parser.add_argument("--backup", type=int, nargs=2, default=(10, 15), metavar="MINUTE", help="its start and end")
+    parser.add_argument("--database-store", type=float, metavar="MB_PER_S")
     arguments = parser.parse_args()
     budget = arguments.budget_mib << 20
     with Postgres(fsync=True) as postgres, TemporaryDirectory() as store, TemporaryDirectory() as folder:
         url = postgres.create_database()
         settings = {
             "ottla.cluster.database": url,
-            "ottla.cluster.store": Path(store).as_uri(),
             "ottla.cluster.inline.bytes.per.second": str(budget),
-            "ottla.cluster.delete.delay.ms": "0",
-            "log.retention.bytes": str(64 << 20),
             "log.retention.check.interval.ms": "30000",
         }
+        if arguments.database_store:
+            rate, partitions = arguments.database_store * 1e6, 6
+            settings |= {"ottla.cluster.store": "database", "log.retention.ms": "180000"}
+        else:
+            rate, partitions = budget * OVERLOAD, 24
+            settings |= {
+                "ottla.cluster.store": Path(store).as_uri(),
+                "ottla.cluster.delete.delay.ms": "0",
+                "log.retention.bytes": str(64 << 20),
+            }
         with Brokers(Path(folder), settings) as brokers:
             brokers.start(*NODES)
-            asyncio.run(run(brokers, url, budget, arguments.minutes, range(*arguments.backup)))
+            asyncio.run(run(brokers, url, rate, partitions, arguments.minutes, range(*arguments.backup)))
 
 
 if __name__ == "__main__":

@@ -128,29 +128,38 @@ def test_an_unmounted_folder_is_an_outage_and_not_an_empty_store(database_url, t
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("is_folder", [False, True])
-def test_buckets_and_folders_behave_alike(store_url, tmp_path, is_folder):
-    url = tmp_path.as_uri() if is_folder else store_url
+@pytest.mark.parametrize("kind", ["bucket", "folder", "database"])
+def test_all_stores_behave_alike(database_url, store_url, tmp_path, kind):
+    url = {"bucket": store_url, "folder": tmp_path.as_uri(), "database": "database"}[kind]
 
     async def parts():
         for _ in range(3):
             yield b"ab" * (2 << 20)
 
     async def scenario():
-        store = ObjectStore(url)
+        database, store, *_ = await open_services(database_url, url)
         await store.put("a/large", parts())
         await store.put("a/small", b"first")
         await store.put_if_absent("a/small", b"second")
         assert await store.get("a/small") == b"first"
         assert await store.get_range("a/large", (12 << 20) - 3, 3) == b"bab"
         await store.put("a/empty", b"")
+        await store.put("ab/other", b"")
+        assert (await store.get("a/large"), await store.get("a/empty")) == (b"ab" * (6 << 20), b"")
+        assert await listed(store) == {"a/large": 12 << 20, "a/small": 5, "a/empty": 0}
         for key, position in [("a/small", 2), ("a/small", 5), ("a/small", 99), ("a/empty", 0)]:
             with pytest.raises(CorruptData):
                 await store.get_range(key, position, 10)
         await store.delete(["a/absent", "a/large", "a/empty"])
         with pytest.raises(MissingObject):
             await store.get_range("a/large", 0, 1)
-        assert await keys(url) == ["a/small"]
+        with pytest.raises(MissingObject):
+            await store.get("a/empty")
+        assert await listed(store) == {"a/small": 5}
+        database.close()
+
+    async def listed(store):
+        return {key: size async for page in store.list("a") for key, size in page}
 
     asyncio.run(scenario())
 

@@ -48,9 +48,10 @@ _IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
 class Connector:
     """Opens connections, starting with the host that last gave one."""
 
-    def __init__(self, url: DatabaseUrl) -> None:
+    def __init__(self, url: DatabaseUrl, format_version: int) -> None:
         self.current_host = 0
         self._url = url
+        self._set_up_statements = f"{_SET_UP} set ottla.format_version = {format_version}"
         self._is_suspect = False
         self._timelines: dict[int, str] = {}
         """The latest of each installation. A new one, as pg_upgrade creates, counts from 1 again."""
@@ -105,7 +106,7 @@ class Connector:
             raise DatabaseError("the connection was closed") from None
 
     async def _set_up(self, connection: Connection) -> None:
-        await connection.execute(_SET_UP)
+        await connection.execute(self._set_up_statements)
         # A read-only role can still inspect a cluster, but a host that was made read-only must yield to the others.
         is_alone = len(self._url.host_urls) == 1
         if await _holds(connection, "pg_is_in_recovery()" if is_alone else _IS_READ_ONLY):

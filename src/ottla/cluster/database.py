@@ -14,6 +14,7 @@ import asyncpg
 from ottla.cluster.connector import DRIVER_ERRORS, Connection, Connector, describe_error, have_own_sessions
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.schema import FORMAT_VERSION
 
 __all__ = ["Connection", "Database", "Session"]
 
@@ -35,8 +36,8 @@ class _Failure(NamedTuple):
 class Database:
     """The cluster's database. If the URL lists several hosts, connections go to the primary."""
 
-    def __init__(self, url: str) -> None:
-        """Raises `ClusterError` for a malformed URL."""
+    def __init__(self, url: str, format_version: int = FORMAT_VERSION) -> None:
+        """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
         parsed = parse_database_url(url)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
@@ -44,7 +45,7 @@ class Database:
         """The URL without credentials and parameters."""
         self.sessions: set[Session] = set()
         """Those that have been used and not closed."""
-        self.connector = Connector(parsed)
+        self.connector = Connector(parsed, format_version)
         self._host = self.connector.current_host
 
     def session(self, *, is_background: bool = False) -> Session:

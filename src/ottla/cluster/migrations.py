@@ -56,6 +56,29 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger hold_inherited before insert on garbage for each row execute function hold_inherited()
     """,
+    # See `database_store.py`. Records are not compressed, so that a range is read without the rest of its chunk.
+    # Vacuuming reads whole indexes, so unlike in `wal` it waits for a share of the table.
+    "objects-in-chunks": """
+        create table chunk (
+            object_key text collate "C", number integer, data bytea not null, primary key (object_key, number)
+        ) with (
+            autovacuum_vacuum_scale_factor = 0.02, toast.autovacuum_vacuum_scale_factor = 0.02,
+            autovacuum_vacuum_cost_delay = 0, toast.autovacuum_vacuum_cost_delay = 0,
+            vacuum_truncate = false, toast.vacuum_truncate = false);
+        alter table chunk alter data set storage external
+    """,
+    # A broker that was paused or cut off while the objects moved must not join again with its old store. Earlier
+    # releases state no version. The lock orders a new lease with the move; see `tools/store_move.py`.
+    "leases-match-the-format": """
+        create function check_format() returns trigger language plpgsql as $$ begin
+            if (select format_version from ottla.cluster for share)
+                <> coalesce(nullif(current_setting('ottla.format_version', true), '')::integer, 1) then
+                raise 'the cluster''s objects have moved; restart this broker with the new ottla.cluster.store';
+            end if;
+            return new;
+        end $$;
+        create trigger check_format before insert on lease for each row execute function check_format()
+    """,
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 from typing import Final
 
 FORMAT_VERSION: Final = 1
-"""A release refuses any other version. Raise it only for a table or encoding that earlier releases would misread."""
+"""A release refuses versions that it does not know. Add one only for data that earlier releases would misread."""
+DATABASE_STORE_VERSION: Final = 2
+"""The same format with all objects in the table `chunk`. Moving them out returns a cluster to `FORMAT_VERSION`."""
 
 CREATING: Final = "creating"
 IMPORTING: Final = "importing"

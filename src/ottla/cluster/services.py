@@ -11,10 +11,11 @@ from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
 from ottla.cluster.database import Connection, Database, Session
+from ottla.cluster.database_store import DATABASE_STORE, DatabaseStore
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
-from ottla.cluster.schema import ACTIVE, CREATING, FORMAT_VERSION, TABLES
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
+from ottla.cluster.store import ObjectStore, Store
 from ottla.model import format_uuid
 from ottla.random_ids import random_uuid
 
@@ -25,7 +26,7 @@ class Services(NamedTuple):
     """An open cluster. `state` is its state at the time of opening."""
 
     database: Database
-    store: ObjectStore
+    store: Store
     cluster_id: str
     store_id: UUID
     state: str
@@ -54,7 +55,8 @@ async def open_services(
     Raises:
         ClusterError: A service is unusable, belongs to another cluster or has a newer format.
     """
-    database, store = Database(database_url), ObjectStore(store_url)
+    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE))
+    store = open_store(database, store_url)
     session = database.session()
     try:
         await database.check_pooling()
@@ -67,9 +69,26 @@ async def open_services(
             raise ClusterError(f"{database.name} belongs to cluster {services.cluster_id} (expected {cluster_id!a})")
         await migrate(session)
     finally:
-        session.close()
-    store.require_marker(MARKER_KEY, _marker(services))
+        database.close()
+    _require_marker(services)
     return services
+
+
+def open_store(database: Database, url: str) -> Store:
+    """Return the store for a value of `ottla.cluster.store`. Raises `ClusterError`."""
+    return DatabaseStore(database) if url == DATABASE_STORE else ObjectStore(url)
+
+
+def format_version(*, is_in_database: bool) -> int:
+    return DATABASE_STORE_VERSION if is_in_database else FORMAT_VERSION
+
+
+async def mark_store(services: Services) -> None:
+    """Tie an unused store to the cluster. Raises `ClusterError` if it is another cluster's."""
+    await services.store.put_if_absent(MARKER_KEY, _marker(services))
+    if await _read_marker(services.store) != _marker(services):
+        raise _foreign_store(services.database, services.store)
+    _require_marker(services)
 
 
 async def check_marker(services: Services) -> None:
@@ -78,7 +97,11 @@ async def check_marker(services: Services) -> None:
         raise StoreError(f"{services.store.name} has lost this cluster's {MARKER_KEY}; was it emptied or replaced?")
 
 
-async def _find(session: Session, database: Database, store: ObjectStore) -> Services | None:
+async def _find(session: Session, database: Database, store: Store) -> Services | None:
+    async with session.use() as connection:
+        services = await _read_cluster(connection, database, store)  # the other kind of store is refused untouched
+    if store.is_in_database:
+        return services
     marker = await _read_marker(store)  # first: a concurrent creation writes it after the schema
     async with session.use() as connection:
         services = await _read_cluster(connection, database, store)
@@ -94,11 +117,12 @@ async def _find(session: Session, database: Database, store: ObjectStore) -> Ser
     return services
 
 
-async def _create(session: Session, database: Database, store: ObjectStore, cluster_id: str, state: str) -> Services:
-    store_id = uuid4()
-    probe = f"probe-{store_id.hex}"  # read-only credentials must fail before the schema exists
-    await store.put_if_absent(probe, b"")
-    await store.delete([probe])
+async def _create(session: Session, database: Database, store: Store, cluster_id: str, state: str) -> Services:
+    store_id, version = uuid4(), format_version(is_in_database=store.is_in_database)
+    if not store.is_in_database:
+        probe = f"probe-{store_id.hex}"  # read-only credentials must fail before the schema exists
+        await store.put_if_absent(probe, b"")
+        await store.delete([probe])
     async with session.transaction() as connection:
         await connection.execute("select pg_advisory_xact_lock($1)", SCHEMA_LOCK)
         services = await _read_cluster(connection, database, store)
@@ -108,31 +132,41 @@ async def _create(session: Session, database: Database, store: ObjectStore, clus
                 await connection.execute("create schema ottla")
             await connection.execute(TABLES)
             insert = "insert into cluster (id, store_id, format_version, state) values ($1, $2, $3, $4)"
-            await connection.execute(insert, cluster_id, store_id, FORMAT_VERSION, CREATING)
+            await connection.execute(insert, cluster_id, store_id, version, CREATING)
             await migrate_new_tables(connection)
-    await store.put_if_absent(MARKER_KEY, _marker(services))
-    if await _read_marker(store) != _marker(services):
-        raise _foreign_store(database, store)
+    await mark_store(services)
     async with session.use() as connection:
         update = "update cluster set state = case state when $1 then $2 else state end returning state"
         return services._replace(state=await connection.fetchval(update, CREATING, state))
 
 
-async def _read_cluster(connection: Connection, database: Database, store: ObjectStore) -> Services | None:
+async def _read_cluster(connection: Connection, database: Database, store: Store) -> Services | None:
     if not await connection.fetchval("select true from pg_tables where (schemaname, tablename) = ('ottla', 'cluster')"):
         return None
     row = await connection.fetchrow("select * from ottla.cluster")
     if row is None or row.get("format_version") is None:
         raise ClusterError(f"the table ottla.cluster in {database.name} describes no cluster; use another database")
-    if row["format_version"] != FORMAT_VERSION:
+    version = row["format_version"]
+    if version not in (FORMAT_VERSION, DATABASE_STORE_VERSION):
         raise ClusterError(
-            f"{database.name} has schema version {row['format_version']}, but this release supports version "
-            f"{FORMAT_VERSION}; upgrade Ottla"
+            f"{database.name} has schema version {version}, but this release supports versions {FORMAT_VERSION} and "
+            f"{DATABASE_STORE_VERSION}; upgrade Ottla"
+        )
+    if version != format_version(is_in_database=store.is_in_database):
+        actual, value = ("an object store", "its URL") if store.is_in_database else ("its database", DATABASE_STORE)
+        raise ClusterError(
+            f"cluster {row['id']} keeps its objects in {actual}; set ottla.cluster.store to {value} (`ottla cluster "
+            "move-store` changes the kind of store)"
         )
     return Services(database, store, row["id"], row["store_id"], row["state"])
 
 
-async def _read_marker(store: ObjectStore) -> bytes | None:
+def _require_marker(services: Services) -> None:
+    if isinstance(services.store, ObjectStore):
+        services.store.require_marker(MARKER_KEY, _marker(services))
+
+
+async def _read_marker(store: Store) -> bytes | None:
     try:
         return await store.get(MARKER_KEY)
     except MissingObject:
@@ -143,7 +177,7 @@ def _marker(services: Services) -> bytes:
     return json.dumps({"cluster_id": services.cluster_id, "store_id": services.store_id.hex}).encode()
 
 
-def _foreign_store(database: Database, store: ObjectStore) -> ClusterError:
+def _foreign_store(database: Database, store: Store) -> ClusterError:
     return ClusterError(
         f"{store.name} belongs to another cluster than {database.name}; use that cluster's database or another prefix"
     )

@@ -1,4 +1,4 @@
-"""The object store: an S3-compatible bucket or a shared folder."""
+"""The interface of a cluster's store, and its implementation for S3-compatible buckets and shared folders."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import socket
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -50,34 +51,72 @@ class StoredObject(NamedTuple):
     size_bytes: int
 
 
-class ObjectStore:
-    """Immutable objects under one prefix. Every request raises `StoreError` if it fails."""
+class Store(ABC):
+    """Immutable objects. Every request raises `StoreError` if it fails."""
 
-    def __init__(self, url: str) -> None:
-        """Parse `s3://BUCKET/PREFIX[?endpoint=URL&region=NAME]` or `file:///PATH`. Raises `ClusterError`."""
+    is_in_database = False
+    """Whether every copy of the database has its own copy of the store."""
+
+    def __init__(self, name: str, address: str) -> None:
+        self.name = name
+        self.address = address
+        """`name` with the host or endpoint that it is relative to."""
         self.on_upload: Callable[[float], None] = lambda seconds: None
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
+
+    @abstractmethod
+    async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
+        """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
+
+    @abstractmethod
+    async def replace(self, key: str, data: bytes) -> None:
+        """Store a small object that holds no records, and may therefore change."""
+
+    @abstractmethod
+    async def put_if_absent(self, key: str, data: bytes) -> None:
+        """Store a small object unless its key exists."""
+
+    @abstractmethod
+    async def get(self, key: str) -> bytes:
+        """Return a whole object. Raises `MissingObject`."""
+
+    @abstractmethod
+    async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
+        """Return part of an object. Raises `MissingObject`, or `CorruptData` if the object is too short."""
+
+    @abstractmethod
+    def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
+        """Yield the objects below a directory-like prefix, a page at a time."""
+
+    @abstractmethod
+    async def delete(self, keys: Sequence[str]) -> None:
+        """Delete objects. Missing ones are ignored."""
+
+
+class ObjectStore(Store):
+    """The objects under one prefix of a bucket, or in a folder."""
+
+    def __init__(self, url: str) -> None:
+        """Parse `s3://BUCKET/PREFIX[?endpoint=URL&region=NAME]` or `file:///PATH`. Raises `ClusterError`."""
         self._marker: tuple[Path, bytes] | None = None
         self._folder: Path | None = None
         self._store: LocalStore | S3Store
-        self.address: str
-        """`name` with the host or endpoint that it is relative to."""
         if url.startswith("file:///"):
-            self.name, self.address = url, f"{url} on {socket.gethostname()}"
+            super().__init__(url, f"{url} on {socket.gethostname()}")
             self._folder = Path(unquote(url.removeprefix("file://")))
             if not self._folder.is_dir():  # not created here: a share that is not mounted must be noticed
                 raise ClusterError(f"ottla.cluster.store: the folder {str(self._folder)!r} does not exist")
             self._store = LocalStore(self._folder)
         elif match := re.fullmatch(_S3_URL, url):
             options = dict(parse_qsl(match["query"] or ""))
-            self.name, self.address = match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}"
+            super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}")
             self._store = _open_bucket(match["bucket"], match["prefix"] or "", options)
         else:
             raise ClusterError(
-                "ottla.cluster.store is not a valid URL; expected s3://BUCKET/PREFIX or file:///PATH, with credentials "
-                "in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                "ottla.cluster.store is not a valid URL; expected database, file:///PATH, or s3://BUCKET/PREFIX with "
+                "credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             )
 
     def require_marker(self, key: str, content: bytes) -> None:
@@ -86,7 +125,6 @@ class ObjectStore:
             self._marker = self._folder / key, content
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes]) -> None:
-        """Store an object durably. An iterator is uploaded in parts, which bounds memory."""
         started_at = perf_counter()
         async with self._request("put", key):
             is_stream = not isinstance(data, bytes)
@@ -95,25 +133,21 @@ class ObjectStore:
         self.on_upload(perf_counter() - started_at)
 
     async def replace(self, key: str, data: bytes) -> None:
-        """Store a small object that holds no records, and may therefore change."""
         async with self._request("put", key):
             await self._store.put_async(key, data)
             await self._sync(key)
 
     async def put_if_absent(self, key: str, data: bytes) -> None:
-        """Store an object unless its key exists."""
         async with self._request("put", key):
             with suppress(AlreadyExistsError):
                 await self._store.put_async(key, data, mode="create")
                 await self._sync(key)
 
     async def get(self, key: str) -> bytes:
-        """Return a whole object. Raises `MissingObject`."""
         async with self._request("get", key):
             return bytes(await (await self._store.get_async(key)).bytes_async())
 
     async def get_range(self, key: str, position: int, size_bytes: int) -> memoryview:
-        """Return part of an object. Raises `MissingObject`, or `CorruptData` if the object is too short."""
         if not size_bytes:
             return memoryview(b"")
         async with self._request("get", key):
@@ -123,13 +157,11 @@ class ObjectStore:
         return data
 
     async def list(self, prefix: str) -> AsyncIterator[Sequence[StoredObject]]:
-        """Yield the objects below a directory-like prefix, a page at a time."""
         async with self._request("list", prefix):
             async for page in self._store.list(prefix, chunk_size=1000):
                 yield [StoredObject(found["path"], found["size"]) for found in page]
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects. Missing ones are ignored."""
         # A folder stops at the first missing file.
         for batch in [keys] if self._folder is None and keys else [[key] for key in keys]:
             with suppress(MissingObject):

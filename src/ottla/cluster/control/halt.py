@@ -7,7 +7,7 @@ from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
 from ottla.cluster.control.metadata_log import Proposal, load_state
-from ottla.cluster.database import Session
+from ottla.cluster.database import Connection, Session
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.schema import ACTIVE, HALTED
 from ottla.cluster.services import Services
@@ -39,16 +39,21 @@ async def resume(services: Services, session: Session) -> None:
     """
     async with session.transaction(timeout=60) as connection:
         await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
-        cluster = (await connection.fetch("select state, metadata_end from cluster for update"))[0]
-        if cluster["state"] != HALTED:
-            check_active(cluster["state"])
+        if (state := await connection.fetchval("select state from cluster for update")) != HALTED:
+            check_active(state)
         await connection.execute("update lease set fenced = true where not fenced")
-        state = await load_state(connection, services.cluster_id)
-        next_id = state.next_producer_id + PRODUCER_ID_MARGIN
-        records: list[MetadataRecord] = [ProducerIdsRecord(broker_id=-1, next_producer_id=next_id)]
-        for topic in state.topics():
-            for old in topic.partitions:
-                new = old._replace(leader=NO_LEADER, leader_epoch=old.leader_epoch + EPOCH_MARGIN)
-                records.append(partition_record(topic.topic_id, new))
-        await Proposal(state, cluster["metadata_end"], records).append(connection, None)
+        await skip_ids(connection, services.cluster_id)
         await connection.execute("update cluster set state = $1", ACTIVE)
+
+
+async def skip_ids(connection: Connection, cluster_id: str) -> None:
+    """Skip the epochs and producer ids of lost commits. The cluster row must be locked, and all leases fenced."""
+    state = await load_state(connection, cluster_id)
+    next_id = state.next_producer_id + PRODUCER_ID_MARGIN
+    records: list[MetadataRecord] = [ProducerIdsRecord(broker_id=-1, next_producer_id=next_id)]
+    for topic in state.topics():
+        for old in topic.partitions:
+            new = old._replace(leader=NO_LEADER, leader_epoch=old.leader_epoch + EPOCH_MARGIN)
+            records.append(partition_record(topic.topic_id, new))
+    end_offset = await connection.fetchval("select metadata_end from cluster")
+    await Proposal(state, end_offset, records).append(connection, None)

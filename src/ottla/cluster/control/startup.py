@@ -6,7 +6,9 @@ import asyncio
 import logging
 import time
 from typing import Final
+from uuid import UUID
 
+from ottla.cluster.control.halt import skip_ids
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.monitor import MAX_INTERVAL_SECONDS, PROBE_SECONDS, ROUNDS
 from ottla.cluster.control.reports import read_reports
@@ -19,6 +21,7 @@ from ottla.cluster.store_owner import not_owner, read_claim, read_origin, verify
 CLAIM_SECONDS: Final = ROUNDS * MAX_INTERVAL_SECONDS + PROBE_SECONDS
 """Within this time, a broker makes a claim, reports that it cannot, or lets its report expire."""
 _POLL_SECONDS: Final = 0.25
+_RUNNING: Final = "select true from lease where not fenced and id <> all($1::uuid[])"
 
 _log = logging.getLogger(__name__)
 
@@ -33,9 +36,11 @@ async def rule_out_copy(services: Services, session: Session) -> None:
     if claim is not None and claim.origin == origin:
         return
     silent = list(await find_silent_leases(session))
+    if services.store.is_in_database:
+        return await _adopt_possible_backup(services, session, silent)
     await verify_owner(services, session)
     async with session.use() as connection:
-        if await connection.fetchval("select true from lease where not fenced and id <> all($1::uuid[])", silent):
+        if await connection.fetchval(_RUNNING, silent):
             return  # brokers are running on this database
     is_restored = claim is not None and claim.origin.tables != origin.tables
     if is_restored and silent and await has_uncommitted_objects(services, session):
@@ -46,6 +51,19 @@ async def rule_out_copy(services: Services, session: Session) -> None:
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
     if (claim is None or is_restored) and (count := await mark_orphans(services, session, HOLD)):
         _log.info("keeping %d object(s) that the database does not reference for %d days", count, HOLD.days)
+
+
+async def _adopt_possible_backup(services: Services, session: Session, silent: list[UUID]) -> None:
+    """A copy that contains its store is complete, but clients may hold ids that its original handed out later.
+
+    A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either.
+    """
+    async with session.transaction(timeout=60) as connection:
+        await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
+        has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
+        if has_metadata and not await connection.fetchval(_RUNNING, silent):
+            await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
+            await skip_ids(connection, services.cluster_id)
 
 
 async def rule_out_store_copy(services: Services, session: Session, *, trusts_address: bool) -> None:

@@ -17,7 +17,7 @@ from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.errors import ClusterError, CorruptData
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem
@@ -43,7 +43,7 @@ class BlockCache:
     """Objects never change, so blocks stay valid across leader changes."""
 
     def __init__(
-        self, store: ObjectStore, directory: CacheDirectory, clock: Clock, offload: Offload, capacity_bytes: int
+        self, store: Store, directory: CacheDirectory, clock: Clock, offload: Offload, capacity_bytes: int
     ) -> None:
         self.capacity_bytes = capacity_bytes
         self.size_bytes = 0

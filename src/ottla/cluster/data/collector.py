@@ -13,11 +13,22 @@ from ottla.cluster.data.wal import delete_rows, read_live_runs
 from ottla.cluster.database import Session
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
+from ottla.cluster.store import Store
 from ottla.cluster.store_owner import verify_owner
+from ottla.config.broker_config import BrokerConfig
 
+DELETE_DELAY: Final = "ottla.cluster.delete.delay.ms"
+DATABASE_DELAY_MS: Final = 60_000
+"""The default for objects in the database. Its backups contain them, so the delay only protects readers."""
 _PAGE: Final = 1000
 _MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
 """Keeps dates within the range of PostgreSQL."""
+
+
+def delete_delay_ms(config: BrokerConfig, store: Store) -> int:
+    if store.is_in_database and config.explicit(DELETE_DELAY) is None:
+        return DATABASE_DELAY_MS
+    return config.integer(DELETE_DELAY)
 
 
 class Collector:

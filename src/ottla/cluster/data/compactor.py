@@ -20,7 +20,7 @@ from ottla.cluster.data.segments import (
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store import Store
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
 from ottla.storage.remote import Eligible, LogContext, SealedSegment, Segment, SegmentCompaction, adopt_cleaned, assess
@@ -40,7 +40,7 @@ class Compactor:
     """Compacts one partition at a time, which must fit on the local disk."""
 
     def __init__(
-        self, writer: LeaseWriter, store: ObjectStore, pager: Pager, context: LogContext, cache: CacheDirectory
+        self, writer: LeaseWriter, store: Store, pager: Pager, context: LogContext, cache: CacheDirectory
     ) -> None:
         self._writer = writer
         self._store = store

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Final
 
-from ottla.cluster.data.collector import Collector
+from ottla.cluster.data.collector import Collector, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.compactor import Compactor
 from ottla.cluster.data.packer import Packer
@@ -57,9 +57,7 @@ class Maintenance:
         self.sealer = Sealer(writer, services.store, self._clock, resources.cache_share_bytes)
         self._packer = Packer(writer, services.store, self._session)
         self._compactor = Compactor(writer, services.store, pager, resources.context, resources.cache)
-        self.collector = Collector(
-            services, self._session, writer.lease, settings.integer("ottla.cluster.delete.delay.ms")
-        )
+        self.collector = Collector(services, self._session, writer.lease, delete_delay_ms(settings, services.store))
 
     def start(self, tasks: Tasks) -> None:
         resources = self._resources

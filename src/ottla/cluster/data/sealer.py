@@ -15,7 +15,7 @@ from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import StoreError
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store import Store
 
 MAX_TAIL_MS: Final = 3_600_000
 MAX_TAIL_BYTES: Final = 1 << 30
@@ -29,7 +29,7 @@ CONCURRENT_SEALS: Final = 2
 class Sealer:
     """The last `recent_capacity_bytes` of sealed segments stay cached, so that consumers near the end make no GET."""
 
-    def __init__(self, writer: LeaseWriter, store: ObjectStore, clock: Clock, recent_capacity_bytes: int) -> None:
+    def __init__(self, writer: LeaseWriter, store: Store, clock: Clock, recent_capacity_bytes: int) -> None:
         self.recent_capacity_bytes = recent_capacity_bytes
         self._writer = writer
         self._store = store

@@ -12,7 +12,7 @@ from typing import Final
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import CorruptData
-from ottla.cluster.store import PART_BYTES, ObjectStore
+from ottla.cluster.store import PART_BYTES, Store
 from ottla.records.crc32c import crc32c
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.remote import SealedSegment, Segment, describe_segment, log_path
@@ -31,7 +31,7 @@ def block_count(sealed: SealedSegment) -> int:
 
 
 async def upload_segment(
-    store: ObjectStore, key: str, segment: Segment, modified_ms: int, filesystem: FileSystem = _LOCAL_FILES
+    store: Store, key: str, segment: Segment, modified_ms: int, filesystem: FileSystem = _LOCAL_FILES
 ) -> SealedSegment:
     """Upload an inactive segment whose indexes are on disk. Raises `StoreError`, `OSError`."""
     sealed, files = describe_segment(segment, filesystem, modified_ms)
@@ -73,7 +73,7 @@ def _read_blocks(filesystem: FileSystem, files: dict[str, int]) -> Iterator[byte
     yield block
 
 
-async def download_block(store: ObjectStore, sealed: SealedSegment, number: int) -> memoryview:
+async def download_block(store: Store, sealed: SealedSegment, number: int) -> memoryview:
     """Return one verified block. Raises `StoreError`, `CorruptData`."""
     position = number * BLOCK_BYTES
     block = await store.get_range(sealed.object_key, position, min(BLOCK_BYTES, sealed.object_bytes - position))
@@ -82,7 +82,7 @@ async def download_block(store: ObjectStore, sealed: SealedSegment, number: int)
     return block
 
 
-async def download_segment(store: ObjectStore, sealed: SealedSegment, directory: str) -> None:
+async def download_segment(store: Store, sealed: SealedSegment, directory: str) -> None:
     """Write a segment as Kafka's files, unsynced. Raises `StoreError`, `CorruptData`, `OSError`."""
     sealed.create_files(directory)
     for number in range(block_count(sealed)):

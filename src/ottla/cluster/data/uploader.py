@@ -8,7 +8,7 @@ from typing import Final
 
 from ottla.cluster.data.tasks import Backoff
 from ottla.cluster.errors import StoreError
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store import Store
 
 TIMEOUT_SECONDS: Final = 30.0
 """After this long the broker surrenders its lease, because another may be able to reach the store."""
@@ -20,10 +20,11 @@ _SMOOTHING: Final = 0.2
 
 
 class Uploader:
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._loop = asyncio.get_running_loop()
         self._average_seconds = MIN_HEDGE_SECONDS
+        self._max_hedges = 0 if store.is_in_database else MAX_HEDGES  # a second PUT would queue behind the first
 
     async def upload(self, payload: bytes, new_key: Callable[[], str]) -> str:
         """Store the payload and return its key. Raises `StoreError` after `TIMEOUT_SECONDS`.
@@ -37,7 +38,7 @@ class Uploader:
         try:
             while True:
                 puts.append(self._loop.create_task(self._put(new_key(), payload, deadline)))
-                timeout = delay * len(puts) if len(puts) <= MAX_HEDGES else None
+                timeout = delay * len(puts) if len(puts) <= self._max_hedges else None
                 done, _ = await asyncio.wait(puts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if done:
                     return min(done, key=lambda put: put.exception() is not None).result()

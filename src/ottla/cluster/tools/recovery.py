@@ -51,7 +51,9 @@ async def accept_loss(
     inspect = partial(inspect_cluster, services, session, start_progress, reads_wal=True, reads_segments=is_deep)
     await rule_out_store_copy(services, session, trusts_address=False)  # a copy lacks objects that are not lost
     claim = await read_claim(services)
-    is_owner = claim is not None and claim.origin == await read_origin(session) and await is_known(session, claim)
+    is_owner = services.store.is_in_database or (
+        claim is not None and claim.origin == await read_origin(session) and await is_known(session, claim)
+    )
     if claim is not None and not is_owner:
         await _rule_out_other_brokers(services, session, claim)
     losses, held_objects = [], 0
