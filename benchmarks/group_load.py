@@ -90,7 +90,8 @@ class Connection(asyncio.Protocol):
         assert key is not None
         waiter: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
         self.send(encode_frame(request, version), waiter.set_result)
-        response = await asyncio.wait_for(waiter, RESPONSE_TIMEOUT_S)
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            response = await waiter
         _, position = decode_response_header(response, API[key].response_header_version(version))
         return decode(API[key].response, version, response, position)
 

@@ -224,7 +224,8 @@ class Listener:
             else:
                 stream.session.finish()
         try:
-            await asyncio.wait_for(self._all_closed.wait(), seconds)
+            async with asyncio.timeout(seconds):
+                await self._all_closed.wait()
         except TimeoutError:
             await self.abort()
 

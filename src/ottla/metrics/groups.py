@@ -65,7 +65,8 @@ async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, P
     async def describe(group_id: str) -> None:
         with suppress(KafkaError, TimeoutError):
             steps = broker.groups.share(group_id).describe_offsets(group_id)
-            progress = await asyncio.wait_for(run_steps(broker.time_slices, steps), SHARE_STATE_SECONDS)
+            async with asyncio.timeout(SHARE_STATE_SECONDS):
+                progress = await run_steps(broker.time_slices, steps)
             if not any(one.error for one in progress.values()):
                 found[group_id] = progress
 

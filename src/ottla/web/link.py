@@ -70,7 +70,8 @@ class BrokerLink:
         call_id = self.notify(name, *arguments)
         future = self._pending[call_id] = asyncio.get_running_loop().create_future()
         try:
-            result = await asyncio.wait_for(future, timeout)
+            async with asyncio.timeout(timeout):
+                result = await future
         except TimeoutError:
             raise BrokerUnavailable(f"the broker did not respond within {timeout} s") from None
         finally:

@@ -37,7 +37,8 @@ async def test_a_broker_that_joined_before_the_authorizer_leaves_with_the_first_
     assert "authorizer.class.name differs" in strict.broker.health.problems()[0].message
     assert strict.server.readiness_problems() == []
     await (await nodes.admin(strict)).acls.create([DENIAL])
-    assert "the cluster has ACLs" in await asyncio.wait_for(lax.control.failure, 60)
+    async with asyncio.timeout(60):
+        assert "the cluster has ACLs" in await lax.control.failure
     assert not lax.control.is_member
 
 

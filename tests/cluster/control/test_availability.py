@@ -2,10 +2,12 @@
 
 import asyncio
 import errno
+from concurrent.futures import Future
 
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
+from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.store import ObjectStore
 from ottla.cluster.tools.health import read_health
@@ -94,7 +96,7 @@ async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nod
 
 @pytest.mark.parametrize("is_refused", [False, True])
 @clustered
-async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, monkeypatch, is_refused):
+async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, seaweedfs, monkeypatch, is_refused):
     monkeypatch.setattr("ottla.cluster.control.leadership.SLOW_SECONDS", 0)
     monkeypatch.setattr("ottla.cluster.control.leadership.RELOAD_SECONDS", 0.2)
     node, store, get_range = await nodes.start(1), ObjectStore(nodes.services[STORE]), ObjectStore.get_range
@@ -120,6 +122,26 @@ async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, m
     await store.replace(key, content)
     monkeypatch.setattr(ObjectStore, "get_range", get_range)
     await until(lambda: node.led("corrupt") and not node.server.readiness_problems())
+
+
+@pytest.mark.parametrize("turns", range(6))
+def test_a_probe_of_the_cache_never_swallows_a_cancellation(turns):
+    """Otherwise the broker would not exit on SIGTERM."""
+
+    async def scenario():
+        finished = Future()
+        finished.set_result(None)
+        asyncio.get_running_loop().run_in_executor = lambda *_: asyncio.wrap_future(finished)
+        monitor = Monitor.__new__(Monitor)
+        monitor._probe_cache = None
+        probing = asyncio.create_task(monitor._cache_fault())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        was_running = probing.cancel()
+        await asyncio.wait([probing])
+        assert probing.cancelled() is was_running
+
+    asyncio.run(scenario())
 
 
 def test_a_fatal_error_ends_the_process(tmp_path, postgres, database_url, cluster_settings):

@@ -52,7 +52,8 @@ def topic_id(partition):
 async def settled(ticket):
     done = asyncio.Event()
     ticket.on_done(done.set)
-    await asyncio.wait_for(done.wait(), 60)
+    async with asyncio.timeout(60):
+        await done.wait()
     return ticket
 
 

@@ -68,7 +68,9 @@ def list_transactions(
 
 async def _warn_of_hanging(admin: Admin) -> None:
     with suppress(KafkaError, TimeoutError):  # listing needs neither access to the partitions nor their leaders
-        for one in await asyncio.wait_for(_find_hanging(admin, ()), HANGING_CHECK_SECONDS):
+        async with asyncio.timeout(HANGING_CHECK_SECONDS):
+            hanging = await _find_hanging(admin, ())
+        for one in hanging:
             say(
                 f"a hanging transaction of producer {one.producer_id} blocks {one.topic}-{one.partition} at offset "
                 f"{one.start_offset}; see `ottla transactions find-hanging --help`"

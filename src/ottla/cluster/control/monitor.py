@@ -123,7 +123,8 @@ class Monitor:
 
     async def _cache_fault(self) -> str | None:
         try:
-            await asyncio.wait_for(asyncio.to_thread(self._probe_cache), PROBE_SECONDS)
+            async with asyncio.timeout(PROBE_SECONDS):
+                await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
         return None

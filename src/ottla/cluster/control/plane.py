@@ -168,15 +168,17 @@ class ControlPlane:
             await asyncio.wait([self._leaving], timeout=HALT_SECONDS)
         if incarnation_id is not None:
             with suppress(TimeoutError):
-                fenced = self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
-                await asyncio.wait_for(fenced, LEAVE_SECONDS)
+                async with asyncio.timeout(LEAVE_SECONDS):
+                    await self.metadata.propose(partial(decide_fence, self._view, {incarnation_id}))
         with suppress(TimeoutError):  # if that change was too slow, this lets a peer make it without waiting
-            await asyncio.wait_for(self._keeper.release(), LEAVE_SECONDS)
+            async with asyncio.timeout(LEAVE_SECONDS):
+                await self._keeper.release()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._monitor.sign_off(trusts_database=not self.failure.done()), LEAVE_SECONDS)
+            async with asyncio.timeout(LEAVE_SECONDS):
+                await self._monitor.sign_off(trusts_database=not self.failure.done())
 
     # -- joining --
 

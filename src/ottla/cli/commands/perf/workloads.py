@@ -194,7 +194,8 @@ async def measure_latency(
                 if producer.failed_count:
                     break  # flush raises the error
             await producer.flush()
-            await asyncio.wait_for(reader, LATE_SECONDS)
+            async with asyncio.timeout(LATE_SECONDS):
+                await reader
         except asyncio.CancelledError:
             say_stopped(len(received))
             raise
