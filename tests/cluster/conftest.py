@@ -1,13 +1,19 @@
 """One PostgreSQL and one SeaweedFS per test process; a new database and store prefix per test.
 
-Tests that stop or promote a server start their own.
+Tests that stop or promote a server start their own. A test that uses the fixture `database_store` always has its
+objects in the database, and one that uses `seaweedfs` in a bucket. The others can run on either: by default on the kind
+that `ON_DATABASE` selects, and with OTTLA_TEST_STORE=database or s3 on that.
 """
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from tests.cluster.services import Postgres, isolated_seaweedfs
+
+ON_DATABASE = ("control/test_membership.py", "control/test_share_groups.py", "test_mirror.py", "test_registry.py")
 
 
 @pytest.fixture(scope="session")
@@ -30,8 +36,17 @@ def database_url(postgres):
 
 
 @pytest.fixture
-def store_url(seaweedfs):
-    return seaweedfs.create_store()
+def database_store():
+    return "database"
+
+
+@pytest.fixture
+def store_url(request):
+    default = "database" if request.path.as_posix().endswith(ON_DATABASE) else "s3"
+    is_wanted = os.environ.get("OTTLA_TEST_STORE", default) == "database" and "seaweedfs" not in request.fixturenames
+    if is_wanted or "database_store" in request.fixturenames:
+        return "database"
+    return request.getfixturevalue("seaweedfs").create_store()
 
 
 @pytest.fixture

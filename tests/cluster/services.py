@@ -125,6 +125,24 @@ class Postgres(Service):
         wait_until(lambda: self.sql("show ssl") == "on", "TLS")
         return self.directory / "data/server.crt"
 
+    @contextmanager
+    def stopped(self):
+        self.stop()
+        try:
+            yield
+        finally:
+            self.start()
+
+    @contextmanager
+    def frozen(self):
+        """Keep a standby connected to its primary, but silent."""
+        receiver = int(self.sql("select pid from pg_stat_wal_receiver"))
+        os.kill(receiver, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(receiver, signal.SIGCONT)
+
     def promote(self):
         assert self.sql("select pg_promote()") == "t"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from uuid import uuid4
 
 import asyncpg
@@ -43,6 +43,20 @@ _UNAVAILABLE_FUNCTION: Final = (
     asyncpg.ObjectNotInPrerequisiteStateError,
 )
 _IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
+_LACKS_STANDBY: Final = """current_setting('synchronous_standby_names') <> '' and (
+    not exists (select from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum'))
+    or exists (select from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '2 s'))"""
+"""An ordinary role sees that standbys are connected but not their state, and the waits of its own sessions."""
+_FORMER: Final = "the server is a former primary"
+
+
+class _Primary(NamedTuple):
+    """Each promotion raises the timeline. It is empty if the URL has one host, or the server hides it."""
+
+    connection: Connection
+    system_id: int = 0
+    timeline: str = ""
+    lacks_standby: bool = False
 
 
 class Connector:
@@ -50,54 +64,79 @@ class Connector:
 
     def __init__(self, url: DatabaseUrl, format_version: int) -> None:
         self.current_host = 0
+        self.former_primaries: list[str] = []
+        """The URLs of the hosts that also acted as primaries when all were asked."""
         self._url = url
         self._set_up_statements = f"{_SET_UP} set ottla.format_version = {format_version}"
         self._is_suspect = False
         self._timelines: dict[int, str] = {}
         """The latest of each installation. A new one, as pg_upgrade creates, counts from 1 again."""
 
+    @property
+    def current_name(self) -> str:
+        return self._url.host_names[self.current_host]
+
     def suspect_host(self) -> None:
         """Try the other hosts first. A primary whose standby was promoted accepts connections but never commits."""
         self._is_suspect = True
 
-    async def connect(self) -> Connection:
-        """Raises `DatabaseError`, or `ClusterError` for invalid URL parameters."""
+    async def connect(self, *, asks_all: bool = False) -> Connection:
+        """Connect to the first primary that responds and is not known to be replaced, or with `asks_all` to the latest.
+
+        Raises `DatabaseError`, or `ClusterError` for invalid URL parameters.
+        """
         untried = sorted(
             range(len(self._url.host_urls)), key=lambda host: host != self.current_host, reverse=self._is_suspect
         )
-        attempts: dict[asyncio.Task[Connection], int] = {}
-        reasons: dict[int, str] = {}
+        attempts: dict[int, asyncio.Task[_Primary]] = {}
         try:
-            while untried or attempts:
-                if untried:
+            while untried or not all(attempt.done() for attempt in attempts.values()):
+                while untried:
                     host = untried.pop(0)
-                    attempts[asyncio.create_task(self._connect_to(host))] = host
-                done, _ = await asyncio.wait(attempts, timeout=NEXT_HOST_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-                for attempt in done:
-                    host = attempts.pop(attempt)
-                    try:
-                        connection = attempt.result()
-                    except DatabaseError as error:
-                        reasons[host] = str(error)
-                    else:
-                        self.current_host, self._is_suspect = host, False
-                        return connection
+                    attempts[host] = asyncio.create_task(self._connect_to(host))
+                    if not asks_all:
+                        break
+                pending = [attempt for attempt in attempts.values() if not attempt.done()]
+                until = asyncio.ALL_COMPLETED if asks_all else asyncio.FIRST_COMPLETED
+                await asyncio.wait(pending, timeout=None if asks_all else NEXT_HOST_SECONDS, return_when=until)
+                primaries, reasons = self._judge(attempts)
+                if primaries:
+                    host = min(primaries, key=lambda one: primaries[one].lacks_standby)
+                    if asks_all:
+                        self.former_primaries = [self._url.host_urls[one] for one in reasons if reasons[one] == _FORMER]
+                    self.current_host, self._is_suspect = host, False
+                    return attempts.pop(host).result().connection
         finally:
-            for attempt in attempts:
+            for attempt in attempts.values():
                 attempt.cancel()
                 attempt.add_done_callback(_discard)
         raise DatabaseError(f"cannot connect to {self._url.name}: {'; '.join(reasons[one] for one in sorted(reasons))}")
 
-    async def _connect_to(self, host: int) -> Connection:
+    def _judge(self, attempts: dict[int, asyncio.Task[_Primary]]) -> tuple[dict[int, _Primary], dict[int, str]]:
+        """Return the usable hosts among the finished attempts, and why the others are not."""
+        primaries, reasons = {}, {}
+        for host, attempt in attempts.items():
+            if attempt.done():
+                try:
+                    primary = attempt.result()
+                except DatabaseError as error:
+                    reasons[host] = str(error)
+                    continue
+                if primary.timeline < self._timelines.get(primary.system_id, ""):
+                    reasons[host] = _FORMER
+                else:
+                    primaries[host] = primary
+        return primaries, reasons
+
+    async def _connect_to(self, host: int) -> _Primary:
         try:
             async with asyncio.timeout(self._url.connect_seconds):
                 connection = await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
                 try:
-                    await self._set_up(connection)
+                    return await self._set_up(connection)
                 except BaseException:
                     connection.terminate()
                     raise
-                return connection
         except DRIVER_ERRORS as error:
             raise DatabaseError(describe_error(error)) from None
         except (ValueError, OverflowError, IndexError):  # their messages quote parts of the URL
@@ -105,20 +144,28 @@ class Connector:
         except AttributeError:  # raised inside asyncpg
             raise DatabaseError("the connection was closed") from None
 
-    async def _set_up(self, connection: Connection) -> None:
+    async def _set_up(self, connection: Connection) -> _Primary:
         await connection.execute(self._set_up_statements)
         # A read-only role can still inspect a cluster, but a host that was made read-only must yield to the others.
         is_alone = len(self._url.host_urls) == 1
         if await _holds(connection, "pg_is_in_recovery()" if is_alone else _IS_READ_ONLY):
             raise DatabaseError("the server is not the primary")
-        if not is_alone:
-            with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
-                ((system_id, timeline),) = await connection.fetch(
-                    "select system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) from pg_control_system()"
-                )
-                if timeline < self._timelines.get(system_id, ""):  # each promotion raises it
-                    raise DatabaseError("the server is a former primary")
-                self._timelines[system_id] = timeline
+        if is_alone:
+            return _Primary(connection)
+        system_id, timeline = 0, ""
+        with suppress(*_UNAVAILABLE_FUNCTION):  # some managed services hide their WAL
+            ((system_id, timeline),) = await connection.fetch(
+                "select system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8) from pg_control_system()"
+            )
+            self._timelines[system_id] = max(timeline, self._timelines.get(system_id, ""))
+        return _Primary(connection, system_id, timeline, await is_standby_missing(connection))
+
+
+async def is_standby_missing(connection: Connection) -> bool:
+    """Return whether commits wait for a synchronous standby that is not connected or does not respond."""
+    with suppress(*_UNAVAILABLE_FUNCTION):
+        return await _holds(connection, _LACKS_STANDBY)
+    return False
 
 
 async def have_own_sessions(first: Connection, second: Connection) -> bool:
@@ -142,6 +189,6 @@ async def _holds(connection: Connection, condition: str) -> bool:
     return bool(await connection.execute(f"select where {condition}") == "SELECT 1")
 
 
-def _discard(attempt: asyncio.Task[Connection]) -> None:
+def _discard(attempt: asyncio.Task[_Primary]) -> None:
     if not attempt.cancelled() and attempt.exception() is None:
-        attempt.result().terminate()
+        attempt.result().connection.terminate()

@@ -61,6 +61,11 @@ class Database:
                 session.interrupt("moving to another host")
         return connection
 
+    async def find_primary(self) -> None:
+        """Wait for all hosts, because only its successor reveals a former primary. Raises like `connect`."""
+        (await self.connector.connect(asks_all=True)).terminate()
+        self._host = self.connector.current_host
+
     async def check_pooling(self) -> None:
         """Raise `ClusterError` if a pooler would run commits without their connection's settings."""
         with closing(self.session()) as one, closing(self.session()) as other:

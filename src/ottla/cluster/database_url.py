@@ -49,11 +49,12 @@ _SUPPORTED_VALUES: Final = {
 
 
 class DatabaseUrl(NamedTuple):
-    """`name` has no credentials or parameters. `host_urls` has a complete URL for each host."""
+    """`host_urls` has a complete URL for each host. The names have no credentials or parameters."""
 
     name: str
     host_urls: tuple[str, ...]
     connect_seconds: float
+    host_names: tuple[str, ...]
 
 
 def parse_database_url(url: str) -> DatabaseUrl:
@@ -75,6 +76,7 @@ def parse_database_url(url: str) -> DatabaseUrl:
         f"postgresql://{','.join(hosts)}{parts['path']}",
         tuple(f"postgresql://{parts['login']}{host}{parts['path']}?{urlencode(parameters)}" for host in hosts),
         int(timeout) if int(timeout) > 0 else CONNECT_SECONDS,
+        tuple(f"postgresql://{host}{parts['path']}" for host in hosts),
     )
 
 

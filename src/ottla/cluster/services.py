@@ -13,6 +13,7 @@ from uuid import UUID, uuid4
 from ottla.cluster.database import Connection, Database, Session
 from ottla.cluster.database_store import DATABASE_STORE, DatabaseStore
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
+from ottla.cluster.failover import rule_out_second_primary
 from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
 from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
 from ottla.cluster.store import ObjectStore, Store
@@ -59,7 +60,9 @@ async def open_services(
     store = open_store(database, store_url)
     session = database.session()
     try:
+        await database.find_primary()
         await database.check_pooling()
+        await rule_out_second_primary(database)
         services = await _find(session, database, store)
         if services is None or services.state == CREATING:
             if create_as is None:

@@ -13,7 +13,8 @@ from typing import Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 from ottla.cluster.database import Connection, Session
-from ottla.cluster.errors import MissingObject, NotOwner, StoreError
+from ottla.cluster.errors import DatabaseError, MissingObject, NotOwner, StoreError
+from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import Services, check_marker
 
 T = TypeVar("T")
@@ -77,6 +78,17 @@ async def verify_owner(services: Services, session: Session, store_seconds: floa
         # A primary whose standby was promoted lacks the latest claims too, but it cannot commit.
         await connection.execute("update cluster set state = state")
     raise not_owner(services)
+
+
+async def rule_out_former_primary(services: Services, session: Session) -> None:
+    """Raise `DatabaseError` if the server waits for a standby, while another has made the store's claim."""
+    if await find_missing_standby(services.database, session):
+        claim = await read_claim(services)
+        if claim is not None and not await is_known(session, claim):
+            raise DatabaseError(
+                f"{services.database.connector.current_name} is a former primary, or a copy that waits for a "
+                "synchronous standby; make the current primary reachable through ottla.cluster.database"
+            )
 
 
 def not_owner(services: Services) -> NotOwner:

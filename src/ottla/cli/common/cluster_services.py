@@ -65,8 +65,13 @@ def _read_settings(path: str | None, overrides: tuple[str, ...]) -> dict[str, st
 @asynccontextmanager
 async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Services]:
     """Connect to a cluster without creating one. Raises `ClusterError`."""
+    from ottla.cluster.failover import naming_missing_standby
     from ottla.cluster.services import open_services
+    from ottla.cluster.store_owner import rule_out_former_primary
 
     services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
     with closing(services.database):
-        yield services
+        with closing(services.database.session()) as session:
+            await rule_out_former_primary(services, session)
+        async with naming_missing_standby(services.database):
+            yield services

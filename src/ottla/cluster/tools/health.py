@@ -13,6 +13,7 @@ from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
@@ -62,6 +63,8 @@ async def read_health(services: Services) -> Health:
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
+    if missing_standby := await find_missing_standby(services.database, session):
+        problems.insert(0, missing_standby)
     return Health(services.cluster_id, services.state, brokers, led.total(), problems, **totals)
 
 

@@ -1,0 +1,81 @@
+"""Brokers and commands after a database failover, and without a standby."""
+
+import asyncio
+from contextlib import ExitStack
+
+import pytest
+
+from ottla.server import StartError
+from tests.cluster.services import Postgres
+from tests.cluster.tools.harness import contents, fill, serve
+
+DATABASE = "ottla.cluster.database"
+
+
+@pytest.fixture
+def servers():
+    with ExitStack() as stack:
+        old = stack.enter_context(Postgres())
+        old.sql("create user app; alter database postgres owner to app")  # without special rights
+        new = stack.enter_context(Postgres(primary=old))
+        old.require_standby()
+        yield old, new
+
+
+@pytest.fixture
+def database_url(servers):
+    return f"postgresql://app@127.0.0.1:{servers[0].port},127.0.0.1:{servers[1].port}/postgres"
+
+
+def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaweedfs, monkeypatch):
+    async def write(room):
+        await room.append("orders", bytes(500_000))
+        assert not (await asyncio.to_thread(tool, "health"))["problems"]
+        return await contents(room)
+
+    old, new = servers
+    serve(tmp_path / "cache", fill, cluster_settings)
+    old.stop()
+    new.promote()
+    old.start()
+    expected = serve(tmp_path / "cache", write, cluster_settings)
+    assert tool("check", "--deep") == {"partitions": 6, "objects": 1, "unreferenced_objects": 0, "findings": []}
+    assert not tool("accept-loss", "--yes")["losses"]
+    tool("export", tmp_path / "out")
+    assert serve(tmp_path / "out", contents) == expected
+    assert tool("remove-broker", 1)["remaining_brokers"] == []
+
+    new.stop()
+    for words in (["health"], ["check"], ["accept-loss", "--yes"], ["export", tmp_path / "stale"]):
+        message = tool(*words, code=3)
+        assert "former primary" in message and "accept-loss" not in message
+    monkeypatch.setattr("ottla.cluster.store_owner.QUERY_SECONDS", 0.5)
+    with pytest.raises(StartError, match="unless the standby was promoted"):
+        serve(tmp_path / "cache", contents, cluster_settings)
+
+
+@pytest.mark.usefixtures("database_store")
+def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, tmp_path, tool, cluster_settings):
+    async def promote_by_mistake(room):
+        old.sql("alter system reset synchronous_standby_names")
+        old.sql("select pg_reload_conf()")
+        await asyncio.to_thread(new.promote)
+        with pytest.raises(StartError, match=f"brokers are using postgresql://127.0.0.1:{old.port}/"):
+            await asyncio.to_thread(serve, tmp_path / "second", contents, cluster_settings | {"node.id": "2"})
+        await fill(room)
+
+    old, new = servers
+    serve(tmp_path / "cache", promote_by_mistake, cluster_settings)
+    assert tool("check")["partitions"] == 0, "without brokers on the other, the promoted server counts"
+
+
+@pytest.mark.usefixtures("database_store")
+@pytest.mark.parametrize("fault", ["stopped", "frozen"])
+def test_health_names_a_lost_standby(servers, tmp_path, tool, cluster_settings, fault):
+    async def lose_standby(room):
+        with standby.frozen() if fault == "frozen" else standby.stopped():
+            problems = (await asyncio.to_thread(tool, "health", code=1))["problems"]
+        assert "its synchronous standby is missing or does not respond" in problems[0]
+
+    _, standby = servers
+    serve(tmp_path / "cache", lose_standby, cluster_settings | {"ottla.cluster.lease.ms": "4000"})
