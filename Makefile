@@ -45,6 +45,7 @@ SEED ?=
 SEED_COUNT ?= 2000
 MINUTES ?= 10
 SERVE ?=
+STORE = database
 PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
 REGISTRY ?= 127.0.0.1:8081
@@ -82,8 +83,8 @@ build: $(BUILT) ## build the wheel and install it as .venv/bin/ottla
 serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 9080, its schema registry on 8081 and its data in ./ottla-data
 	@$(BIN)/ottla serve $(if $(HTTP),--http $(HTTP)) $(if $(REGISTRY),--registry $(REGISTRY)) $(SERVE)
 
-cluster: $(INSTALLED) $(SEAWEEDFS) ## start PostgreSQL, SeaweedFS and three brokers from localhost:9092 (PORT), with temporary data
-	@$(BIN)/python -m tests.cluster.local --port $(PORT)
+cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
+	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
 
 test: $(INSTALLED) ## run the unit tests on the installed build; needs only Python
 	@$(PYTEST)
@@ -225,6 +226,8 @@ crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120)
 
 soak: $(INSTALLED) clients ## run the tests marked soak, then long crash, power-loss and fuzz runs (MINUTES=10)
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 3600 -m soak -o norecursedirs='.* golden clients' tests
+	for store in database s3; do \
+		KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_TEST_STORE=$$store $(PYTEST) --timeout 300 tests/cluster || exit 1; done
 	KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=cluster $(PYTEST) --timeout 600 $(addprefix tests/interop/, \
 		test_records_through_clients.py test_kafka_streams.py test_kafka_connect.py groups/test_groups.py \
 		groups/test_consumer_protocol.py transactions/test_exactly_once.py)

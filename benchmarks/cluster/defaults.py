@@ -1,6 +1,6 @@
 """One cluster broker against one Kafka broker, with default settings and the default Java producer.
 
-python -m benchmarks.cluster.defaults [--rounds 3] [--write docs/performance.md]
+python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--write docs/performance.md]
 
 The database responds after 1 ms and the store after 30 ms.
 """
@@ -35,10 +35,12 @@ REPLAY_RECORDS: Final = 40_000
 REPLAY_RECORD_BYTES: Final = 10_000
 
 
-def start_services(stack: ExitStack) -> System:
-    postgres, seaweedfs = stack.enter_context(Postgres(fsync=True)), stack.enter_context(isolated_seaweedfs())
+def start_services(stack: ExitStack, store: str) -> System:
+    postgres = stack.enter_context(Postgres(fsync=True))
     database = stack.enter_context(delayed(postgres.create_database(), postgres.port, DATABASE_SECONDS))
-    store = stack.enter_context(delayed(seaweedfs.create_store(), seaweedfs.port, STORE_SECONDS))
+    if store == "s3":
+        seaweedfs = stack.enter_context(isolated_seaweedfs())
+        store = stack.enter_context(delayed(seaweedfs.create_store(), seaweedfs.port, STORE_SECONDS))
     flags, ottla = [f"-oottla.cluster.database={database}", f"-oottla.cluster.store={store}"], SYSTEMS["ottla"]
     return replace(ottla, command=lambda data, port: [*ottla.command(data, port), *flags])
 
@@ -76,9 +78,9 @@ def replay(target: Target) -> float:
         return REPLAY_RECORDS * REPLAY_RECORD_BYTES / 1e6 / (time.monotonic() - began)
 
 
-def measure(stack: ExitStack, rounds: int) -> str:
+def measure(stack: ExitStack, rounds: int, store: str) -> str:
     SYSTEMS["kafka"].prepare()
-    systems = {"kafka": SYSTEMS["kafka"], "ottla": start_services(stack)}
+    systems = {"kafka": SYSTEMS["kafka"], "ottla": start_services(stack, store)}
     targets = {name: stack.enter_context(started(system)) for name, system in systems.items()}
     java = stack.enter_context(JavaProgram("DefaultProducer.java"))
     for name, target in targets.items():  # the JVMs must compile first
@@ -103,12 +105,13 @@ def measure(stack: ExitStack, rounds: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--store", choices=("s3", "database"), default="s3")
     parser.add_argument("--write", type=Path, metavar="PAGE")
     arguments = parser.parse_args()
     with ExitStack() as stack:
-        print(table := measure(stack, arguments.rounds), flush=True)
+        print(table := measure(stack, arguments.rounds, arguments.store), flush=True)
     if arguments.write:
-        write_into(arguments.write, table, "cluster defaults")
+        write_into(arguments.write, table, "cluster defaults" if arguments.store == "s3" else "database store defaults")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`make cluster`: PostgreSQL, SeaweedFS and three brokers on loopback, with temporary data, until Ctrl-C."""
+"""`make cluster`: PostgreSQL and three brokers on loopback, with temporary data, until Ctrl-C."""
 
 import argparse
 import shlex
@@ -12,18 +12,20 @@ from tests.cluster.brokers import Node
 from tests.cluster.services import Postgres, isolated_seaweedfs
 
 
-def run(first_port, cleanup):
+def run(first_port, has_bucket, cleanup):
     folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="ottla-cluster-")))
     database = cleanup.enter_context(Postgres(fsync=True)).create_database()
-    seaweedfs = cleanup.enter_context(isolated_seaweedfs())
-    store = seaweedfs.create_store()
+    store, variables = "database", {}
+    if has_bucket:
+        seaweedfs = cleanup.enter_context(isolated_seaweedfs())
+        store, variables = seaweedfs.create_store(), dict(seaweedfs.environment)
     settings = (f"ottla.cluster.database={database}", f"ottla.cluster.store={store}")
     nodes = [Node(folder / str(one), first_port + one - 1, f"node.id={one}", *settings) for one in (1, 2, 3)]
     for node in nodes:
         cleanup.callback(node.kill)
         node.start()
     addresses = ",".join(node.address for node in nodes)
-    variables = seaweedfs.environment | {
+    variables |= {
         "KAFKA_OTTLA_CLUSTER_DATABASE": database,
         "KAFKA_OTTLA_CLUSTER_STORE": store,
         "OTTLA_BOOTSTRAP": addresses,
@@ -38,11 +40,13 @@ def run(first_port, cleanup):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--port", type=int, default=9092, help="the first of three consecutive ports")
+    parser.add_argument("--store", choices=("database", "s3"), default="database", help="s3 also starts SeaweedFS")
+    arguments = parser.parse_args()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: sys.exit())
     try:
         with ExitStack() as cleanup:
-            run(parser.parse_args().port, cleanup)
+            run(arguments.port, arguments.store == "s3", cleanup)
     except (AssertionError, RuntimeError) as error:  # a server did not start
         sys.exit(str(error))
 

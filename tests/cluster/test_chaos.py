@@ -15,7 +15,6 @@ import pytest
 from ottla.cli.commands.ready import why_not_ready
 from ottla.cli.common.cluster_services import DATABASE, STORE, existing_cluster
 from ottla.client import sync
-from ottla.cluster.store import ObjectStore
 from ottla.cluster.tools.health import read_health
 from tests.broker.transactions.harness import PARTITIONS
 from tests.broker.transactions.history import COMMITTED, History
@@ -45,12 +44,19 @@ QUICK_FAULTS = (
     "break_cache",
 )
 ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "restore_drill")
+DATABASE_FAULTS = ("kill", "restart_database", "promote_standby")
+"""The quick selection for a cluster whose objects are in the database."""
+ALL_DATABASE_FAULTS = tuple(
+    one for one in ALL_FAULTS if one not in ("break_store", "expire_credentials", "restore_drill")
+)
+LONG = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
 
 class Chaos:
     """The system under test, with the interface that `History` expects of a broker."""
 
     def __init__(self, cleanup, folder, seaweedfs, faults, seed):
+        """Without `seaweedfs` the objects are in the database."""
         self._faults = faults
         self.dice = Random(seed)
         self.on_request = lambda: None
@@ -59,18 +65,18 @@ class Chaos:
         database_url = self._primary.create_database()
         self._add_standby()
         self._hosts = [self._enter(Proxy(self._primary.port)) for _ in range(2)]
-        self._stores = [self._enter(Proxy(seaweedfs.port)) for _ in range(3)]
+        self._stores = [self._enter(Proxy(seaweedfs.port)) for _ in range(3 if seaweedfs else 0)]
         hosts = ",".join(f"127.0.0.1:{host.port}" for host in self._hosts)
         self._services = {
             DATABASE: database_url.replace(f"127.0.0.1:{self._primary.port}", hosts),
-            STORE: seaweedfs.create_store(),
+            STORE: seaweedfs.create_store() if seaweedfs else "database",
         }
         self.cluster = self._enter(Cluster(folder, self._services, *SETTINGS, settings_of=self._own_store))
         self._schedule, self.connections = [], []
         self.room = self.connect()
 
     def _own_store(self, node_id):
-        return [f"{STORE}={self._stores[node_id - 1].route(self._services[STORE])}"]
+        return [f"{STORE}={self._stores[node_id - 1].route(self._services[STORE])}"] if self._stores else []
 
     def connect(self, on_lost=lambda: None):
         self.connections.append(RoutedConnection(self._addresses, on_lost))
@@ -168,11 +174,16 @@ class Chaos:
         newest = """select node_id, object_key from ottla.wal join ottla.lease on id = wal.lease
                     where object_key is not null order by fenced, wal.seq desc limit 1"""
         node_id, key = wait_until(lambda: self._primary.sql(newest, self._services[DATABASE])).split("|")
-        store = ObjectStore(self._services[STORE])
-        content = asyncio.run(store.get(key))
-        asyncio.run(store.replace(key, b""))
+
+        async def swap(content):
+            async with existing_cluster(self._services) as services:
+                previous = await services.store.get(key)
+                await services.store.replace(key, content)
+                return previous
+
+        content = asyncio.run(swap(b""))
         self.cluster.nodes[int(node_id) - 1].restart()
-        asyncio.run(store.replace(key, content))
+        asyncio.run(swap(content))
 
     def restore_drill(self):
         self._wait_for(lambda health: any(one.state == "live" for one in health.brokers), "a running production")
@@ -220,13 +231,16 @@ async def disconnecting(chaos, work):
 
 
 @pytest.mark.parametrize(
-    ("faults", "rounds", "at_least"),
+    ("has_bucket", "faults", "rounds", "at_least"),
     [
-        pytest.param(QUICK_FAULTS, 1, 10_000, id="quick", marks=pytest.mark.timeout(900)),
-        pytest.param(ALL_FAULTS, 4, 1_000_000, id="long", marks=[pytest.mark.soak, pytest.mark.timeout(3600)]),
+        pytest.param(True, QUICK_FAULTS, 1, 10_000, id="quick", marks=pytest.mark.timeout(900)),
+        pytest.param(False, DATABASE_FAULTS, 1, 10_000, id="quick-database", marks=pytest.mark.timeout(900)),
+        pytest.param(True, ALL_FAULTS, 4, 1_000_000, id="long", marks=LONG),
+        pytest.param(False, ALL_DATABASE_FAULTS, 4, 1_000_000, id="long-database", marks=LONG),
     ],
 )
-def test_acknowledged_data_survives(tmp_path, seaweedfs, faults, rounds, at_least):
+def test_acknowledged_data_survives(tmp_path, request, has_bucket, faults, rounds, at_least):
+    seaweedfs = request.getfixturevalue("seaweedfs") if has_bucket else None
     with ExitStack() as cleanup:
         chaos, numbers = Chaos(cleanup, tmp_path, seaweedfs, faults, seed=rounds), Numbers()
         with sync.Admin(chaos.cluster.address) as admin:

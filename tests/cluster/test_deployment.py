@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
 import yaml
 
 from ottla.cli.reference import example_lines, leaf_commands
@@ -21,12 +22,12 @@ from tests.support.ports import find_free_port, is_open
 PROGRAMS = Path(OTTLA).parent
 
 
-def test_the_pages_commands_work(tmp_path, postgres, database_url, cluster_settings, request):
+def test_the_pages_commands_work(tmp_path, postgres, seaweedfs, database_url, cluster_settings, request):
     pages = [ROOT / "docs" / name for name in ("cluster-operations.md", "cluster-migration.md", "cluster-backup.md")]
     blocks = [block.text for page in pages for block in left_to(page, request.node.nodeid)]
     examples = [line for path, context in leaf_commands() if "cluster " in path for line in example_lines(context)]
     assert set(examples) <= set("\n".join(blocks).splitlines())
-    inspect, remove, import_, export, recover = blocks
+    inspect, remove, import_, export, move, recover = blocks
     (tmp_path / "cluster.properties").write_text("\n".join(map("=".join, cluster_settings.items())))
 
     def run(script):
@@ -42,20 +43,23 @@ def test_the_pages_commands_work(tmp_path, postgres, database_url, cluster_setti
     run(recover)
     assert "removed broker 3" in run(remove)
     run(export)
+    run(move)
 
-    restored = serve(tmp_path / "cache", contents, cluster_settings)
+    restored = serve(tmp_path / "cache", contents, cluster_settings | {"ottla.cluster.store": "database"})
     assert {value for *_, records, _ in restored.values() for *_, value in records} == {b"a", b"b", b"kept"}
     assert serve(tmp_path / "exported", contents) == restored
 
 
-def test_make_cluster_serves_and_leaves_nothing_behind(tmp_path):
+@pytest.mark.parametrize("options", [[], pytest.param(["--store", "s3"], marks=pytest.mark.soak)])
+def test_make_cluster_serves_and_leaves_nothing_behind(tmp_path, options):
     port = find_free_port(3)
-    command = [sys.executable, "-m", "tests.cluster.local", "--port", str(port)]
+    command = [sys.executable, "-m", "tests.cluster.local", "--port", str(port), *options]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert f"ready on 127.0.0.1:{port}," in process.stdout.readline()
             variables = Path(process.stdout.readline().split()[-1])
             ports = re.findall(r"127\.0\.0\.1:(\d+)", variables.read_text())
+            assert ("STORE=database" in variables.read_text()) is (not options)
             health = shell(f"source {variables}; ottla cluster health --json", tmp_path, environment(PROGRAMS))
         finally:
             process.send_signal(signal.SIGINT)

@@ -13,6 +13,8 @@ from ottla.cluster.store import ObjectStore
 from tests.cluster.services import SECRET_KEY
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.usefixtures("seaweedfs")
+
 
 def refusal(database_url, store_url, **options):
     with pytest.raises(ClusterError) as raised:
@@ -30,12 +32,14 @@ def has_schema(postgres, database_url):
     return bool(postgres.sql("select 1 from pg_namespace where nspname = 'ottla'", database_url))
 
 
-def test_brokers_that_start_together_create_one_cluster(database_url, store_url):
+@pytest.mark.parametrize("is_in_database", [False, True])
+def test_brokers_that_start_together_create_one_cluster(database_url, store_url, is_in_database):
     async def start():
-        return await asyncio.gather(*(open_services(database_url, store_url) for _ in range(5)))
+        url = "database" if is_in_database else store_url
+        return await asyncio.gather(*(open_services(database_url, url) for _ in range(5)))
 
     assert len({(one.cluster_id, one.store_id, one.state) for one in asyncio.run(start())}) == 1
-    assert asyncio.run(keys(store_url)) == [MARKER_KEY]
+    assert asyncio.run(keys(store_url)) == ([] if is_in_database else [MARKER_KEY])
 
 
 def test_an_interrupted_creation_is_finished(postgres, database_url, store_url):

@@ -2,7 +2,7 @@
 
 import asyncio
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -11,13 +11,18 @@ from ottla.client import sync
 from ottla.cluster.migrations import MIGRATIONS
 from ottla.cluster.services import open_services
 from ottla.cluster.tools.check import check_cluster
+from ottla.cluster.tools.store_move import move_store
 from tests.cluster.brokers import Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
 from tests.released.snapshot import RELEASES, SETTINGS, contents, facts_of, without_new_fields
 from tests.support.polling import wait_until
+from tests.support.process import command, refused
 from tests.support.web import serve_with_http
 
-PREVIOUS_RELEASE = "8d2c52781de9b49b9b7800a78ee786acd1533615"
+PREVIOUS_RELEASES = [
+    pytest.param("84b6a1f183b4b9925c551d8db902324030304f0a", id="latest"),
+    pytest.param("8d2c52781de9b49b9b7800a78ee786acd1533615", id="0.2.0", marks=pytest.mark.soak),
+]
 CLUSTER_RELEASES = [release for release in RELEASES if "cluster" in facts_of(release)["stored"]]
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
 
@@ -33,6 +38,15 @@ def findings(database_url, store_url):
     return asyncio.run(check()).findings
 
 
+def move_into_database(database_url, store_url):
+    async def move():
+        services = await open_services(database_url, store_url)
+        with closing(services.database):
+            await move_store(services, "database", lambda _: lambda _: None)
+
+    asyncio.run(move())
+
+
 @pytest.mark.parametrize("release", CLUSTER_RELEASES, ids=lambda path: path.name)
 def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_path):
     subprocess.run(["tar", "xzf", release / "data.tar.gz", "-C", tmp_path], check=True)
@@ -44,19 +58,34 @@ def test_a_released_cluster_opens_intact(release, postgres, database_url, tmp_pa
     assert set(postgres.sql("select name from ottla.migration", database_url).split()) == set(MIGRATIONS)
     assert findings(database_url, store_url) == []
 
+    move_into_database(database_url, store_url)
+    services["ottla.cluster.store"] = "database"
+    with serve_with_http(tmp_path / "cache", settings=SETTINGS | COLLECT_AT_ONCE | services) as broker:
+        assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
-@pytest.fixture
-def previous_source(tmp_path):
-    command = ["git", "-C", Path(__file__).parents[2], "archive", PREVIOUS_RELEASE, "src"]
-    archive = subprocess.run(command, capture_output=True, check=False)
+
+@pytest.fixture(params=PREVIOUS_RELEASES)
+def previous_source(tmp_path, request):
+    git = ["git", "-C", Path(__file__).parents[2], "archive", request.param, "src"]
+    archive = subprocess.run(git, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("needs a clone with the previous release's commit")
     subprocess.run(["tar", "x", "-C", tmp_path], input=archive.stdout, check=True)
     return tmp_path / "src"
 
 
+def test_the_previous_release_refuses_a_cluster_whose_objects_have_moved(database_url, previous_source, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    move_into_database(database_url, store.as_uri())
+    serve = command(
+        tmp_path / "cache", f"ottla.cluster.database={database_url}", f"ottla.cluster.store={store.as_uri()}"
+    )
+    status, message = refused(["env", f"PYTHONPATH={previous_source}", *serve])
+    assert status == 1 and "has schema version 2" in message
+
+
 @pytest.mark.timeout(600)
-def test_a_rolling_upgrade_under_load_loses_nothing(postgres, cluster_settings, previous_source, tmp_path):
+def test_a_rolling_upgrade_under_load_loses_nothing(postgres, seaweedfs, cluster_settings, previous_source, tmp_path):
     def wait_for_writes():
         """Wait until all brokers lead partitions, and have sealed a segment of each."""
         sealed = """select count(distinct lease), count(distinct number)

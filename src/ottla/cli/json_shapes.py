@@ -236,6 +236,7 @@ SHAPES: Final[dict[str, Shape]] = {
         "losses": [{"partition": "text", "first_offset": "number", "last_offset": "number", "effect": "text"}],
         "held_objects": "number",
     },
+    "cluster move-store": {"cluster_id": "text", **dict.fromkeys(("objects", "total_bytes", "reused_bytes"), "number")},
     "cluster remove-broker": {"node_id": "number", "remaining_brokers": ["number"]},
     "cluster": {
         "cluster_id": "text?",

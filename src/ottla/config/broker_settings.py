@@ -836,7 +836,8 @@ OTTLA_SETTINGS: Final = table(
             doc="Makes the broker part of a cluster: `postgresql://USER:PASSWORD@HOST:PORT/DATABASE`."),
     Setting("ottla.cluster.delete.delay.ms", LONG, 900_000, at_least(0), MEDIUM, READ_ONLY,
             doc="How long unreferenced objects stay in a cluster's store. Set it on all brokers to at least the age "
-                "of the oldest database backup that you may restore."),
+                "of the oldest database backup that you may restore. With `ottla.cluster.store=database`, backups do "
+                "not depend on it, and the default is one minute."),
     Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY,
             doc="The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails "
                 "if the directories belong to another cluster."),
@@ -850,8 +851,8 @@ OTTLA_SETTINGS: Final = table(
             doc="The port on which the brokers of a cluster call this one; 0 selects a free port. The host is that "
                 "of `inter.broker.listener.name`, or of the first listener."),
     Setting("ottla.cluster.store", STRING, None, None, HIGH, READ_ONLY,
-            doc="The cluster's object store: `s3://BUCKET/PREFIX`, configured by the AWS variables or "
-                "`?endpoint=&region=`, or `file:///PATH` for a shared folder."),
+            doc="Where a cluster keeps its objects: `database` for its database, `s3://BUCKET/PREFIX`, configured by "
+                "the AWS variables or `?endpoint=&region=`, or `file:///PATH` for a shared folder."),
     Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY,
             doc="When records are acknowledged and become visible. `fsync`: once they are on disk, so they survive "
                 "power loss. `os`: once they are in the page cache, so they survive a broker crash, as in Kafka."),

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
 from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.data.collector import DELETE_DELAY
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.failover import naming_missing_standby
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.config.broker_config import BrokerConfig
@@ -23,6 +26,11 @@ from ottla.records.compression import Codec
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
+
+SHORT_DELAY_MS: Final = 86_400_000
+"""With a shorter delete delay, even the latest of daily backups can lack objects."""
+
+_log = logging.getLogger(__name__)
 
 
 class ClusterEngine:
@@ -65,7 +73,10 @@ class ClusterEngine:
                 config, self._offload, services, self.log, health=self.health, probe_cache=cache.probe
             )
             self._cleanup.push_async_callback(self.control.close)
-            await self.control.open()
+            async with naming_missing_standby(services.database):
+                await self.control.open()
+        if not services.store.is_in_database:
+            _log_backup_limit(config.integer(DELETE_DELAY))
         offsets_codec = Codec.of(config.integer("offsets.topic.compression.codec"))
         return EngineParts(
             log=self.log,
@@ -84,7 +95,8 @@ class ClusterEngine:
 
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         with _as_start_error():
-            await self.control.activate(listeners)
+            async with naming_missing_standby(self.services.database):
+                await self.control.activate(listeners)
 
     def start_background_tasks(self) -> None:
         self.control.metadata.settings.watch(self.log.apply_settings)
@@ -102,6 +114,15 @@ class ClusterEngine:
 
     async def close(self) -> None:
         await self._cleanup.aclose()
+
+
+def _log_backup_limit(delay_ms: int) -> None:
+    _log.log(
+        logging.WARNING if delay_ms < SHORT_DELAY_MS else logging.INFO,
+        "a database backup that is older than %s (%s minutes) can lack objects; raise the delay to the age of your "
+        "oldest backup, or use ottla.cluster.store=database",
+        *(DELETE_DELAY, f"{delay_ms // 60_000:,}"),
+    )
 
 
 @contextmanager

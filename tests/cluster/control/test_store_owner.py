@@ -19,6 +19,8 @@ from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 
+pytestmark = pytest.mark.usefixtures("seaweedfs")
+
 
 async def back_up(nodes):
     return await asyncio.to_thread(nodes.postgres.copy_database, nodes.services[DATABASE])

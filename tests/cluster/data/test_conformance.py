@@ -11,6 +11,11 @@ from tests.engine.conformance import Engine, EngineConformance
 from tests.support.polling import until
 
 
+@pytest.fixture(params=["bucket", "database"])
+def store_url(request):
+    return "database" if request.param == "database" else request.getfixturevalue("seaweedfs").create_store()
+
+
 @pytest.fixture
 def engine(cluster):
     log = cluster.run(cluster.start(TP, OTHER)).log

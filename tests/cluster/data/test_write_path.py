@@ -104,7 +104,7 @@ async def test_tiny_objects_are_packed(cluster):
 
 
 @on_loop
-async def test_a_stuck_upload_is_overtaken_and_collected(cluster, monkeypatch):
+async def test_a_stuck_upload_is_overtaken_and_collected(cluster, seaweedfs, monkeypatch):
     monkeypatch.setattr(uploader, "MAX_HEDGES", 1)
     node = await cluster.start(TP)
     put, stored = node.store.put, []

@@ -26,6 +26,7 @@ from ottla.cli.common.progress import transfer_progress
 if TYPE_CHECKING:
     from ottla.cluster.tools.migration import Migrated
     from ottla.cluster.tools.salvage import Loss
+    from ottla.cluster.tools.store_move import Moved
 
 _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.dir", "producer.id.expiration.ms")
 
@@ -68,9 +69,12 @@ async def check(settings: Mapping[str, str], is_deep: bool, as_json: bool) -> in
 
     Finds gaps in logs and missing or truncated objects, and then exits with 1. Brokers may keep running.
     """
+    from ottla.cluster.failover import find_missing_standby
     from ottla.cluster.tools.check import check_cluster
 
     async with existing_cluster(settings) as services:
+        if problem := await find_missing_standby(services.database, services.database.session()):
+            say(f"this may be a former primary: {problem}")
         with transfer_progress() as start_progress:
             result = await check_cluster(services, start_progress, is_deep=is_deep)
     if as_json:
@@ -190,14 +194,43 @@ async def remove_broker(settings: Mapping[str, str], node_id: int, as_json: bool
     return DONE
 
 
+@click.command("move-store", epilog=examples("ottla cluster move-store database --properties cluster.properties"))
+@click.argument("target")
+@json_option
+@with_broker_settings
+async def move_store(settings: Mapping[str, str], target: str, as_json: bool) -> int:
+    """Move a stopped Ottla cluster's objects into its database or out of it.
+
+    TARGET is the new value of ottla.cluster.store: `database`, or the URL of an object store. The settings name the
+    current store. Run the command again to resume an interrupted move.
+    """
+    from ottla.cluster.tools import store_move
+
+    async with existing_cluster(settings) as services:
+        with transfer_progress() as start_progress:
+            result = await store_move.move_store(services, target, start_progress)
+    if as_json:
+        print_json(result._asdict())
+    else:
+        print_line(f"moved {count_text(result.objects, 'object')}, {_size_text(result)}")
+    say(f"set {STORE}={target} on all brokers, and make a new backup")
+    if not services.store.is_in_database:
+        say(f"{services.store.name} was not changed; only earlier backups need it")
+    return DONE
+
+
+def _size_text(result: Migrated | Moved) -> str:
+    reused = f", {result.reused_bytes:,} of them by an earlier attempt" if result.reused_bytes else ""
+    return count_text(result.total_bytes, "byte") + reused
+
+
 def _report(verb: str, result: Migrated, *, as_json: bool) -> int:
     if as_json:
         print_json(result._asdict())
     else:
-        reused = f", {result.reused_bytes:,} of them by an earlier attempt" if result.reused_bytes else ""
-        partitions, size = count_text(result.partitions, "partition"), count_text(result.total_bytes, "byte")
-        print_line(f"{verb} cluster {result.cluster_id}: {partitions}, {size}{reused}")
+        partitions, size = count_text(result.partitions, "partition"), _size_text(result)
+        print_line(f"{verb} cluster {result.cluster_id}: {partitions}, {size}")
     return DONE
 
 
-TOOLS: Final = (health, check, import_, export, accept_loss, remove_broker)
+TOOLS: Final = (health, check, import_, export, accept_loss, remove_broker, move_store)

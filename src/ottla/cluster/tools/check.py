@@ -73,6 +73,15 @@ def name_findings(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) ->
     return sorted({Finding(str(names.get(key, f"{format_uuid(key[0])}-{key[1]}")), text) for key, text in problems})
 
 
+def raise_first(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> None:
+    """Raise `CorruptData` if there are problems."""
+    if problems:
+        partition, problem = name_findings(catalog, problems)[0]
+        raise CorruptData(
+            f"{partition}: {problem}; `ottla cluster check --deep` lists all corruption, and `accept-loss` gives it up"
+        )
+
+
 def check_rows(catalog: Catalog) -> Iterator[tuple[PartitionKey, str]]:
     """Yield the problems that show without the store."""
     expected = {key for key, _ in named_partitions(catalog.metadata)}

@@ -1,7 +1,6 @@
 """Writes a stopped cluster as a single broker's log directory.
 
-The cluster is not locked, so an abandoned export leaves it usable. Instead, all leases must be fenced at the start. No
-broker can then write without registering, so an unchanged `metadata_end` proves that the data is unchanged.
+The cluster is not locked, so an abandoned export leaves it usable; see `stopped.py`.
 """
 
 from __future__ import annotations
@@ -11,20 +10,19 @@ from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
 from ottla.clock import SystemClock
-from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
 from ottla.cluster.data.segments import download_segment, matches_files
 from ottla.cluster.data.tasks import for_each
-from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import Session
-from ottla.cluster.errors import ClusterError, CorruptData, StoreError
+from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, StartProgress, named_partitions, read_catalog
-from ottla.cluster.tools.check import check_rows, name_findings
+from ottla.cluster.tools.check import check_rows, raise_first
 from ottla.cluster.tools.export_directory import exporting_to, write_broker_files
 from ottla.cluster.tools.migration import Migrated
+from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.config.log_config import LogConfig
 from ottla.engine import Offload
 from ottla.model import TopicPartition
@@ -41,11 +39,11 @@ async def export_cluster(services: Services, path: str, node_id: int, start_prog
         OSError: A file cannot be written.
     """
     session = services.database.session()
-    version = None if services.state == IMPORTING else await _fence_stopped_brokers(session)
+    version = None if services.state == IMPORTING else await fence_stopped_brokers(session, "the export")
     catalog = await read_catalog(services, session)
     if not catalog.metadata_end:
         raise ClusterError("no broker has joined the cluster yet, so there is nothing to export")
-    _raise_first(catalog, list(check_rows(catalog)))
+    raise_first(catalog, list(check_rows(catalog)))
     with exporting_to(path, f"{services.store_id} {version}\n"):
         download = _Download(services, catalog, path, start_progress)
         await download.run(session)
@@ -54,27 +52,6 @@ async def export_cluster(services: Services, path: str, node_id: int, start_prog
             if await connection.fetchval("select metadata_end from cluster") != version:
                 raise ClusterError(f"a broker started during the export; stop it, remove {path} and export again")
     return Migrated(services.cluster_id, len(catalog.manifests), download.total_bytes, download.reused_bytes)
-
-
-async def _fence_stopped_brokers(session: Session) -> int:
-    """Fence crashed or paused brokers and return `metadata_end`. Raises `ClusterError` if any other is running."""
-    silent = await find_silent_leases(session)
-    async with session.transaction() as connection:
-        # An update, so that the commit confirms that a standby has everything that the export reads.
-        metadata_end: int = await connection.fetchval("update cluster set state = state returning metadata_end")
-        rows = await connection.fetch("select id, node_id from lease where not fenced order by node_id")
-        if running := [str(node_id) for lease, node_id in rows if lease not in silent]:
-            raise ClusterError(f"stop all brokers before the export; still running: {', '.join(running)}")
-        await connection.execute("update lease set fenced = true where not fenced")
-    return metadata_end
-
-
-def _raise_first(catalog: Catalog, problems: list[tuple[PartitionKey, str]]) -> None:
-    if problems:
-        partition, problem = name_findings(catalog, problems)[0]
-        raise CorruptData(
-            f"{partition}: {problem}; `ottla cluster check --deep` lists all corruption, and `accept-loss` gives it up"
-        )
 
 
 class _Download:
@@ -96,7 +73,7 @@ class _Download:
         for error in failures.values():
             if isinstance(error, StoreError):
                 raise error
-        _raise_first(self._catalog, [(key, str(error)) for key, error in failures.items()])
+        raise_first(self._catalog, [(key, str(error)) for key, error in failures.items()])
 
         async def finish(manifest: Manifest) -> None:
             partition, directory = self._names[manifest.key], self._directories[manifest.key]

@@ -1,0 +1,137 @@
+"""With the objects in the database, a dump or a physical copy is a complete backup however old it is."""
+
+import asyncio
+import itertools
+import logging
+import threading
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+
+from ottla.cluster.tools.check import check_cluster
+from tests.cluster.control.harness import clustered
+from tests.cluster.services import Postgres
+from tests.support.polling import until
+
+DATABASE = "ottla.cluster.database"
+KEYS, PARTITIONS = 1000, 2
+EAGER = {
+    "ottla.cluster.delete.delay.ms": "0",
+    "ottla.cluster.inline.bytes.per.second": "500000",
+    "log.initial.task.delay.ms": "0",
+    "log.cleaner.backoff.ms": "100",
+}
+
+
+class Rounds:
+    """Each transaction sets all keys to its number. Every third is aborted."""
+
+    def __init__(self):
+        self.committed, self.should_stop = 0, threading.Event()
+
+    def write(self, address):
+        producer = start_producer(address)
+        for number in itertools.takewhile(lambda _: not self.should_stop.wait(0.05), itertools.count(1)):
+            producer.begin_transaction()
+            for key in range(KEYS):
+                producer.produce("table", b"%300d" % number, b"%d" % key, partition=key % PARTITIONS)
+            assert producer.flush(60) == 0
+            if number % 3:
+                producer.commit_transaction(60)
+                self.committed = number
+            else:
+                producer.abort_transaction(60)
+
+
+def start_producer(address):
+    producer = Producer({"bootstrap.servers": address, "transactional.id": "rounds", "log_level": 0})
+    producer.init_transactions(60)
+    producer.list_topics("table", 60)
+    return producer
+
+
+def read_table(address):
+    start_producer(address)  # ends the transaction that the dump interrupted
+    settings = {"group.id": "g", "enable.auto.commit": False, "enable.partition.eof": True, "check.crcs": True}
+    table, ended = {}, set()
+    with closing(Consumer({"bootstrap.servers": address, **settings})) as consumer:
+        consumer.assign([TopicPartition("table", number, 0) for number in range(PARTITIONS)])
+        while len(ended) < PARTITIONS:
+            record = consumer.poll(60)
+            if record.error():
+                assert record.error().code() == KafkaError._PARTITION_EOF
+                ended.add(record.partition())
+            else:
+                table[int(record.key())] = int(record.value())
+    return table
+
+
+def dump(nodes):
+    return nodes.postgres.copy_database(nodes.services[DATABASE])
+
+
+def physical_copy(nodes):
+    """A base backup whose recovery ends at an arbitrary point of the log, as in a point-in-time restore."""
+    copy = nodes.cleanup.enter_context(Postgres(primary=nodes.postgres))
+    copy.promote()
+    return nodes.services[DATABASE].replace(f":{nodes.postgres.port}/", f":{copy.port}/")
+
+
+@pytest.mark.parametrize("back_up", [dump, pytest.param(physical_copy, marks=pytest.mark.soak)])
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_backup_under_load_is_complete_after_all_its_objects_were_deleted(nodes, monkeypatch, back_up):
+    async def has_deleted_all():
+        assert not writing.done(), writing.result()
+        return not dumped & set((await nodes.sql("select distinct object_key from ottla.chunk")).split())
+
+    monkeypatch.setattr("ottla.cluster.data.maintenance.COLLECT_INTERVAL_MS", 0)
+    first, _ = await nodes.start_all(2, EAGER)
+    configs = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20), "min.cleanable.dirty.ratio": "0"}
+    await first.room.create("table", partitions=PARTITIONS, configs=configs)
+    rounds, original = Rounds(), nodes.services[DATABASE]
+    writing = asyncio.create_task(asyncio.to_thread(rounds.write, first.server.address))
+    try:
+        await until(lambda: nodes.sql("select 1 from ottla.partition where cleaned_to > 0"), "compaction")
+        unfinished = first.control._services.object_key(first.control.metadata.lease_id, 10**9)
+        await nodes.sql(f"insert into ottla.chunk values ('{unfinished}', 0, 'an upload in progress')")
+        acknowledged = rounds.committed
+        restored = await asyncio.to_thread(back_up, nodes)
+        nodes.services = nodes.services | {DATABASE: restored}
+        dumped = set((await nodes.sql("select object_key from ottla.segment")).split())
+        await nodes.sql("update ottla.lease set timeout_ms = 200")  # shortens the wait for the dumped leases
+        nodes.services = nodes.services | {DATABASE: original}
+        await until(has_deleted_all, "the deletion of the dumped segments")
+    finally:
+        rounds.should_stop.set()
+        await writing
+    await nodes.start(3)  # a later epoch and block of producer ids
+    used_id, used_epoch = first.broker.metadata.view.next_producer_id, await newest_epoch(nodes)
+    for node in list(nodes.running):
+        await nodes.crash(node)
+
+    nodes.services = nodes.services | {DATABASE: restored}
+    assert dumped and not (await nodes.tool(check_cluster, lambda _: lambda _: None, is_deep=True)).findings
+    node = await nodes.start(4)
+    assert node.broker.metadata.view.next_producer_id > used_id and await newest_epoch(nodes) > used_epoch
+    table = await asyncio.to_thread(read_table, node.server.address)
+    (number,) = set(table.values())
+    assert len(table) == KEYS and number % 3 and acknowledged <= number < rounds.committed
+    assert not await nodes.sql("select 1 from ottla.inheritance"), "expired objects would be kept for a week"
+
+
+async def newest_epoch(nodes):
+    return int(await nodes.sql("select max(leader_epoch) from ottla.partition"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_warned"),
+    [({}, True), ({"ottla.cluster.delete.delay.ms": "86400000"}, False), ({"ottla.cluster.store": "database"}, False)],
+)
+@clustered
+async def test_a_short_delete_delay_draws_a_warning(nodes, seaweedfs, caplog, settings, is_warned):
+    await nodes.start(1, settings)
+    warnings = "".join(text for _, level, text in caplog.record_tuples if level == logging.WARNING)
+    assert ("older than ottla.cluster.delete.delay.ms (15 minutes)" in warnings) is is_warned
+    assert ("backup" in warnings) is is_warned
