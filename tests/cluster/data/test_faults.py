@@ -75,10 +75,10 @@ async def test_a_broker_dies_between_the_steps_of_a_write(cluster, proxy, step):
     await old.write(b"first")
     await until(lambda: old.log.confirmed_seq)
     stored, release = old.hold_next_upload()
-    proxy.requests.clear()
     ticket = old.append(LARGE)
     if step != "appended":
         await stored.wait()
+    proxy.requests.clear()
     if step == "commit sent":
         release.set()
         await until(old.log.leadership.writer._lock.locked)
