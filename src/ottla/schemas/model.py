@@ -87,6 +87,10 @@ class ParsedSchema(ABC):
         """Return the `message` with which `encode` writes a valid payload again, if it needs one."""
         return None
 
+    def has_unknown_fields(self, payload: bytes) -> bool:
+        """Return whether `decode` skips a part of a valid payload, as Protobuf does with what its schema lacks."""
+        return False
+
     def without_length(self, payload: bytes) -> bytes:
         """Remove the length that earlier releases wrote before a value of the Avro schema "bytes", if it is there."""
         return payload

@@ -27,6 +27,7 @@ class Kind(Flag):
     MILLISECONDS = auto()
     """An Avro timestamp, which a cell may also give as the stored number."""
     MICROSECONDS = auto()
+    NANOSECONDS = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +108,12 @@ def _branches(type_: Any) -> list[Any]:
 def _avro_kinds(type_: Any) -> Kind:
     from ottla.schemas.avro.logical import logical_type  # CSV input uses this module without the extra
 
-    return _union(_AVRO_KINDS[logical_type(branch) or branch.type] for branch in _branches(type_))
+    def kind(branch: Any) -> Kind:
+        if branch.type == "long" and branch.props.get("logicalType") in ("timestamp-nanos", "local-timestamp-nanos"):
+            return Kind.NANOSECONDS  # only ever a number, since Python's types cannot hold it
+        return _AVRO_KINDS[logical_type(branch) or branch.type]
+
+    return _union(map(kind, _branches(type_)))
 
 
 def _branch_names(type_: Any) -> frozenset[str]:

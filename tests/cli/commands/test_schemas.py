@@ -280,7 +280,7 @@ def test_an_id_from_another_registry_gives_way_to_the_subject(ottla):
     assert "line 2: the registry has neither the value's AVRO schema 99 nor the subject 'c-value'" in refused.err
     assert "--schema FILE" in ottla("produce c -i json --encode", '{"value": "7"}').err
     ottla("schemas register t-value -", '["null", "string"]')
-    assert ottla("produce t -i json", lines).code == 0
+    assert "lacks the input's schema 99, so its version 1 is used" in ottla("produce t -i json", lines).err
     assert [(each["value"], each["value_schema"]["id"]) for each in decoded(ottla)] == [("7", 2)] * 2
 
 
@@ -332,6 +332,20 @@ def test_a_number_in_a_time_column_must_be_unmistakable(ottla):
         assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
 
 
+def test_nanoseconds_in_a_cell_must_be_unmistakable(ottla):
+    Path("nanos.avsc").write_text(avro(at={"type": "long", "logicalType": "timestamp-nanos"}))
+    refused = ottla("produce t -i csv --schema nanos.avsc", "at\n1772619300000000001\n1772619300")
+    assert "line 3: column 'at': '1772619300' does not look like nanoseconds" in refused.err
+    assert [each["value"] for each in decoded(ottla)] == [{"at": 1772619300000000001}]
+
+
+def test_protobuf_fields_that_the_schema_lacks_draw_a_warning(ottla, ottla_broker):
+    ottla("produce t --schema order.proto", "{}")
+    ottla_broker.produce("t", b"\0\0\0\0\x01\0\x08\x07")
+    (warning,) = ottla("consume t -u end -q --decode").err.splitlines()
+    assert "at 1: the value has fields that schema 1 lacks" in warning
+
+
 def test_a_quoted_empty_cell_is_an_empty_string(ottla):
     city, count = {"name": "city", "type": "string", "default": "Prague"}, {"name": "n", "type": "int", "default": 5}
     Path("cells.avsc").write_text(avro(city, count, name="string", note=["null", "string"]))
@@ -342,6 +356,7 @@ def test_a_quoted_empty_cell_is_an_empty_string(ottla):
         ['"', None, "Prague", 5],
         ["", None, "Prague", 5],
     ]
+    assert "use --null ''" in ottla("produce t -i csv --encode", '"name","note"\n"a",""').err
 
 
 def test_a_line_or_cell_may_name_its_branch(ottla):

@@ -172,7 +172,7 @@ class RecordDecoder:
 
 
 async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:
-    """Return a record whose key and value are `Explained`, for `json_line`. `warn` is told what stays raw, and why."""
+    """Make a record's key and value `Explained`, for `json_line`. `warn` is told what stays raw or may be wrong."""
     key = await _explain(decoder, "key", record.key, record.headers, warn)
     value = await _explain(decoder, "value", record.value, record.headers, warn)
     return Record(record.offset, record.timestamp, key, value, record.headers)
@@ -192,6 +192,8 @@ async def _explain(
     decoded, parsed, payload = found
     if not decoder._prefixed_bytes and len(parsed.without_length(payload)) < len(payload):
         warn(f"the {name} starts with its own length; if an earlier release of Ottla wrote it, use --prefixed-bytes")
+    if parsed.has_unknown_fields(payload):
+        warn(f"the {name} has fields that schema {decoded.schema_id} lacks, which are left out")
     schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
     if message := parsed.message_of(payload):
         schema["message"] = message

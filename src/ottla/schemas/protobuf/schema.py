@@ -108,6 +108,14 @@ class ProtobufSchema(ParsedSchema):
         indexes = read_indexes(bytes(payload))[0]
         return None if indexes == (0,) else self._names[indexes]
 
+    def has_unknown_fields(self, payload: bytes) -> bool:
+        """Return whether a payload has fields, or values of closed enums, that the schema lacks."""
+        indexes, data = read_indexes(bytes(payload))
+        message: Any = self._message_class(self._names[indexes]).FromString(data)
+        size = message.ByteSize()
+        message.DiscardUnknownFields()
+        return bool(message.ByteSize() < size)
+
     @cached_property
     def _names(self) -> dict[tuple[int, ...], str]:
         return dict(_indexed(self._files.root.message_type, self._files.root.package, ()))

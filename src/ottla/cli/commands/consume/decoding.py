@@ -37,4 +37,4 @@ class BatchDecoder:
         if self._warnings <= MAX_WARNINGS:
             warn(f"{partition} at {offset}: {problem}")
         if self._warnings == MAX_WARNINGS:
-            warn("further records that are shown raw get no warning; --json gives the reason for each")
+            warn("further records get no warning; --json gives the reason for each one that is shown raw")

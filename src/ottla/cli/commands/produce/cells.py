@@ -18,6 +18,7 @@ _NAMES: Final = {
     Kind.INTEGER: "an integer",
     Kind.NUMBER: "a number",
     Kind.DECIMAL: "a decimal number",
+    Kind.NANOSECONDS: "nanoseconds since 1970",
     Kind.STRUCTURE: "a JSON object or array",
     Kind.NULL: "an empty cell",
 }
@@ -30,7 +31,12 @@ _GROUPED: Final = {
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
 # From 1979 to 2286. No other unit gives such a number for the present, nor does a spreadsheet or YYYYMMDDhhmmss.
-_UNMISTAKABLE: Final = {Kind.MILLISECONDS: range(3 * 10**11, 10**13), Kind.MICROSECONDS: range(3 * 10**14, 10**16)}
+_UNMISTAKABLE: Final = {
+    Kind.MILLISECONDS: range(3 * 10**11, 10**13),
+    Kind.MICROSECONDS: range(3 * 10**14, 10**16),
+    Kind.NANOSECONDS: range(3 * 10**17, 10**19),
+}
+_TIMESTAMPS: Final = Kind.MILLISECONDS | Kind.MICROSECONDS | Kind.NANOSECONDS
 
 
 class Numbers(NamedTuple):
@@ -55,7 +61,7 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
         return number
     if Kind.BOOLEAN in kinds and bare.lower() in _BOOLEANS:
         return _BOOLEANS[bare.lower()]
-    if kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS) and is_numeral(bare):
+    if kinds & _TIMESTAMPS and is_numeral(bare):
         return _stored_timestamp(bare, kinds)
     if Kind.SYMBOL in kinds:
         return bare
@@ -63,12 +69,11 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
 
 
 def _stored_timestamp(text: str, kinds: Kind) -> int:
-    unit = Kind.MILLISECONDS if Kind.MILLISECONDS in kinds else Kind.MICROSECONDS
+    unit = kinds & _TIMESTAMPS
     whole = _INTEGER.fullmatch(text)
-    if whole is None or int(whole[1]) not in _UNMISTAKABLE[unit]:
-        raise ValueError(
-            f"{shown(text)} may not be {str(unit.name).lower()} since 1970; use ISO 8601, such as 2026-03-04T10:15:00Z"
-        )
+    if whole is None or int(whole[1]) not in _UNMISTAKABLE.get(unit, ()):
+        hint = "; use ISO 8601, such as 2026-03-04T10:15:00Z" * (Kind.SYMBOL in kinds)
+        raise ValueError(f"{shown(text)} does not look like {str(unit.name).lower()} since 1970{hint}")
     return int(whole[1])
 
 

@@ -10,7 +10,7 @@ from ottla.cli.commands.produce.cells import Numbers, convert
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
-from ottla.cli.common.output import Refused
+from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
@@ -30,6 +30,7 @@ class SchemaEncoder:
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
+        self._has_warned = False
 
     @property
     def is_scalar(self) -> bool:
@@ -68,6 +69,8 @@ class SchemaEncoder:
             try:
                 if text is not None and _has_value(text, field):
                     record[name] = convert(text, field, numbers)
+                    if isinstance(text, QuotedEmpty):
+                        self._check_empty(text, field, column)
                 elif Kind.NULL in field.kinds:
                     record[name] = None
                 elif not field.is_optional:
@@ -77,6 +80,11 @@ class SchemaEncoder:
             except ValueError as error:
                 raise ValueError(f"column {shown(column)}: {error}") from None
         return self.encoding(record)
+
+    def _check_empty(self, cell: QuotedEmpty, field: Shape, column: str) -> None:
+        if cell.is_doubtful and (field.is_optional or Kind.NULL in field.kinds) and not self._has_warned:
+            self._has_warned = True
+            warn(f"""column {shown(column)}: "" is sent as an empty string; if it means no value, use --null ''""")
 
     def _field_of(self, column: str) -> str:
         fields = self._shape.fields

@@ -166,10 +166,15 @@ def fields_of(parsed: object, what: str) -> dict[str, object]:
 
 def _writer_schema(parsed: object, what: str) -> WriterSchema:
     fields = fields_of(parsed, what)
-    guid, kind, message, context = map(fields.get, ("id", "type", "message", "context"))
-    schema_id = str(UUID(guid)) if isinstance(guid, str) else _integer(fields, "id", 1, INT32_MAX)
-    if schema_id is None or kind not in list(SchemaType):
-        raise ValueError(f'{what} needs an "id", and one of {", ".join(SchemaType)} as its "type"')
+    given, kind, message, context = map(fields.get, ("id", "type", "message", "context"))
+    try:
+        schema_id = str(UUID(given)) if isinstance(given, str) else _integer(fields, "id", 1, INT32_MAX)
+    except ValueError:
+        schema_id = None
+    if schema_id is None:
+        raise ValueError(f'the "id" of {what} must be a positive integer or a GUID, got {compact(given)[:40]}')
+    if kind not in list(SchemaType):
+        raise ValueError(f'the "type" of {what} must be one of {", ".join(SchemaType)}, got {compact(kind)[:40]}')
     if not (isinstance(message, str | None) and isinstance(context, str | None)):
         raise ValueError(f'the "message" and "context" of {what} must be strings')
     return WriterSchema(schema_id, SchemaType(str(kind)), message, context)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, NamedTuple
+from http import HTTPStatus
+from typing import Final, NamedTuple, TypeVar
 
 import click
 
 from ottla.cli.commands.produce.json_input import WriterSchema
 from ottla.cli.commands.produce.options import SchemaChoice, SchemaOptions
-from ottla.cli.common.output import Refused
+from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.schema_registry import split_version, using
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, unless_missing
+from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.serializers import Encoding
 from ottla.schemas.json_text import load_value
@@ -21,6 +23,8 @@ from ottla.schemas.model import ParsedSchema
 from ottla.schemas.wire import frame, frame_in_header
 
 _CAPACITY: Final = 1000
+
+T = TypeVar("T")
 
 
 class _Target(NamedTuple):
@@ -71,22 +75,32 @@ class Replayer:
                 chosen = self._prepared[name]
                 schema_id, schema = chosen.schema_id, chosen.schema
                 return _Target(schema_id, schema, await registry.parse(schema, subject=subject))
-            found = await _version_for(registry, subject, writer)
-            if found is None:
-                flag = "--key-schema" if name == "key" else "--schema"
-                raise Refused(
-                    f"the registry has neither the {name}'s {writer.type} schema {writer.id} nor the subject "
-                    f"{subject!r}; register one with {flag} FILE"
-                )
-            return _Target(*found, await registry.parse(found[1], subject=subject))
+            schema_id, schema = await _choose(registry, name, subject, writer)
+            return _Target(schema_id, schema, await registry.parse(schema, subject=subject))
 
 
-async def _version_for(registry: RegistryClient, subject: str, writer: WriterSchema) -> tuple[int | str, Schema] | None:
-    named = await unless_missing(registry.schema(writer.id, subject=context_of(subject) or None))
+async def _choose(registry: RegistryClient, name: str, subject: str, writer: WriterSchema) -> tuple[int | str, Schema]:
+    named = await _if_usable(registry.schema(writer.id, subject=context_of(subject) or None))
     if named is not None and named.type is not writer.type:
         named = None
-    if named is not None and (version := await unless_missing(registry.lookup(subject, named, deleted=True))):
+    if named is not None and (version := await _if_usable(registry.lookup(subject, named, deleted=True))):
         return writer.id if isinstance(writer.id, int) else version.id, named
     if latest := await unless_missing(registry.version(subject)):
+        warn(f"subject {subject!r} lacks the input's schema {writer.id}, so its version {latest.version} is used")
         return latest.id, latest.schema
-    return None if named is None else (writer.id, named)
+    if named is None:
+        raise Refused(
+            f"the registry has neither the {name}'s {writer.type} schema {writer.id} nor the subject {subject!r}; "
+            f"register one with {'--key-schema' if name == 'key' else '--schema'} FILE"
+        )
+    return writer.id, named
+
+
+async def _if_usable(request: Awaitable[T]) -> T | None:
+    """An id from another registry may name a schema that is missing here, forbidden, or invalid for the subject."""
+    try:
+        return await unless_missing(request)
+    except RegistryError as error:
+        if error.status != HTTPStatus.FORBIDDEN and error.code != INVALID_SCHEMA:
+            raise
+        return None
