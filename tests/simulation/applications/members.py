@@ -1,9 +1,11 @@
 """Applications that read as members of a group, and the rules for their positions and commits."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import REMOVALS
 from ottla.errors import KafkaError, RebalanceInProgress, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
@@ -53,6 +55,8 @@ class Tenure:
     log: tuple | None = None
     reached: int = 0
     """The offset after the last record that was returned."""
+    cleared: int = 0
+    """The offset below which everything has been returned or is in a `Gap`."""
     finished: int | None = None
     """The offset after the last record that was processed."""
     in_hand: list = field(default_factory=list)
@@ -101,6 +105,7 @@ class Member(Application, RebalanceListener):
         self._is_polling = False
         self._busy_seconds = self._listener_seconds = 0
         self._warnings_at_poll = 0
+        self._closing = None
         group.members.append(self)
 
     def new_consumer(self):
@@ -131,6 +136,20 @@ class Member(Application, RebalanceListener):
             await self.subscribe()
             await self.serve()
 
+    def stop(self):
+        """Some applications close their consumer from a signal handler, in the middle of their work."""
+        super().stop()
+        if self.misbehaves(0.5) and self.tenures and self.commits != "in transactions":
+            self.call_soon(self._close_from_outside)
+
+    def _close_from_outside(self):
+        async def close():
+            with suppress(Bug, KafkaError):
+                await self.consumer.close()
+
+        self.trace("is closed by another task")
+        self._closing = self._closing or self.loop.spawn(close())
+
     async def subscribe(self):
         if self.group.protocol == "consumer" and self.world.chance(0.3):
             await self.consumer.subscribe(pattern="|".join(self.group.topics), listener=self)
@@ -143,6 +162,8 @@ class Member(Application, RebalanceListener):
             began = self.loop.now
             try:
                 partition, records = await self.poll()
+            except ClientClosed:
+                require(self._closing, "closed unasked", self)
             except (KafkaError, Bug) as error:
                 self.tolerate(error, min(began, self._polled_at - 2 * MAX_POLL_SECONDS))
                 await asyncio.sleep(1)
@@ -152,18 +173,24 @@ class Member(Application, RebalanceListener):
     async def handle(self, partition, records):
         for record in records:
             await self.work()
+            if self._closing is not None:
+                return
             self.maybe_fail(0.02)
             tenure = self.tenures[partition]
             if self.misbehaves(0.02):  # try again
                 self.consumer.seek(partition, record.offset)
                 tenure.reached, tenure.in_hand = record.offset, []
+                tenure.cleared = tenure.cleared if tenure.is_rewound else record.offset
                 return
             tenure.finished = tenure.in_hand.pop(0) + 1
+        if self._closing is not None:
+            return
         if records and self.misbehaves(0.02):
             self.rewind(partition)
         if self.commits != "automatically" and (not records or self.world.chance(0.4)):
             await self.commit()
-        if self.misbehaves(0.01):
+        if self.misbehaves(0.01) and not self.is_stopping:
+            self.trace("subscribes again")
             await self.subscribe()
 
     async def work(self):
@@ -211,7 +238,7 @@ class Member(Application, RebalanceListener):
     async def _next(self):
         timeout_ms = self.random.choice((0, 4000, 10_000, 10_000))
         if self.world.chance(0.3):
-            batch = await self.consumer.next_batch(timeout_ms)
+            batch = await self.consumer.next_batch(timeout_ms, max_records=self.random.choice((None, 2)))
             return (None, []) if batch is None else (batch.partition, batch.records)
         record = await self.consumer.next_record(timeout_ms)
         return (None, []) if record is None else (TopicPartition(record.topic, record.partition), [record])
@@ -241,6 +268,7 @@ class Member(Application, RebalanceListener):
             tenure = self._advance(partition, self._log_of(partition, record), record.offset)
             require(record.offset >= tenure.reached, "repeated record", self, partition, record.offset)
             tenure.reached, tenure.warnings = record.offset + 1, len(self.warnings)
+            tenure.cleared = max(tenure.cleared, tenure.reached)
             tenure.in_hand.append(record.offset)
             self.known_logs.add(tenure.log)
 
@@ -261,10 +289,11 @@ class Member(Application, RebalanceListener):
                 tenure.reached = offset
             else:
                 tenure.reached = 0
-            tenure.log, tenure.finished = log, None
-        if offset > tenure.reached:
+            tenure.log, tenure.cleared, tenure.finished = log, tenure.reached, None
+        if offset > tenure.cleared:
             is_reported = any(str(partition) in warning for warning in self.warnings[tenure.warnings :])
-            self.stage.gaps.append(Gap(self, self.loop.now, log, range(tenure.reached, offset), is_reported, is_start))
+            self.stage.gaps.append(Gap(self, self.loop.now, log, range(tenure.cleared, offset), is_reported, is_start))
+            tenure.cleared = offset
         return tenure
 
     # ---- the listener
@@ -287,7 +316,7 @@ class Member(Application, RebalanceListener):
         self.trace("must give up", *partitions)
         try:
             self.checked(self._check_handover, partitions)
-            if self.commits in ("positions", "offsets") and not any(one.in_hand for one in self.tenures.values()):
+            if self.commits in ("positions", "offsets"):
                 await self.commit()
             await self._linger()
         except asyncio.CancelledError:
@@ -308,7 +337,13 @@ class Member(Application, RebalanceListener):
             tenure = self.tenures[partition]
             is_silent = not any("commit" in warning for warning in self.warnings[self._warnings_at_poll :])
             is_current = tenure.log is not None and tenure.log in self.stage.logs(only_writable=True)
-            if self.commits == "automatically" and is_silent and is_current and self._is_polling:
+            if (
+                self.commits == "automatically"
+                and is_silent
+                and is_current
+                and self._is_polling
+                and self._closing is None
+            ):
                 committed = self.group.committed.get(tenure.log, 0)
                 require(committed >= (tenure.finished or 0), "uncommitted work", self, partition, committed, tenure)
 

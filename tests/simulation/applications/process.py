@@ -52,8 +52,8 @@ class Application:
             allow_auto_create_topics=False,
         )
         self.exited = self.loop.create_future()
-        self._context = contextvars.Context()
-        self._context.run(PROCESS.set, self)
+        self.context = contextvars.Context()
+        self.context.run(PROCESS.set, self)
         self._awaits_left = self.random.choice((-1, -1, self.random.randrange(30), self.random.randrange(300)))
         self._task = None
         stage.processes.append(self)
@@ -98,7 +98,7 @@ class Application:
     # ---- the process
 
     def call_soon(self, callback, *arguments):
-        self.loop.call_soon(callback, *arguments, context=self._context)
+        self.loop.call_soon(callback, *arguments, context=self.context)
 
     def start(self):
         self.trace("starts")

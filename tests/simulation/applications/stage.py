@@ -13,7 +13,7 @@ from tests.simulation.model import Violation
 SESSION_SECONDS = 8
 MAX_POLL_SECONDS = 30
 LOCK_SECONDS = 15
-SETTINGS = LISTENERS | {
+SHORT_TIMEOUTS = {
     "group.consumer.min.session.timeout.ms": 1000,
     "group.consumer.session.timeout.ms": SESSION_SECONDS * 1000,
     "group.consumer.min.heartbeat.interval.ms": 1000,
@@ -27,9 +27,9 @@ SHARE_MODULES = ("consumer", "locks", "member", "session")
 
 
 class Stage:
-    def __init__(self, world):
+    def __init__(self, world, settings=SHORT_TIMEOUTS):
         """Must precede the broker's start."""
-        world.settings |= SETTINGS
+        world.settings |= LISTENERS | settings
         self.world = world
         self.network = Network(world)
         self.is_wild = True

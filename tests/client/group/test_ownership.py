@@ -1,0 +1,242 @@
+"""Members keep their partitions while they poll in time, and commit nothing once they have lost them."""
+
+import asyncio
+
+import pytest
+
+from ottla.client import (
+    Admin,
+    ClusterSettings,
+    ConnectionSettings,
+    Producer,
+    ProducerSettings,
+    RebalanceListener,
+    ShareConsumer,
+    TopicPartition,
+)
+from ottla.errors import KafkaError, SaslAuthenticationFailed, UnknownMemberId
+from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
+from tests.simulation.applications.scripted import staged
+
+T0 = TopicPartition("t", 0)
+WAIT_MS = 30_000
+each_protocol = pytest.mark.parametrize("protocol", ["eager", "cooperative", "consumer"])
+
+
+class Events(RebalanceListener):
+    def __init__(self):
+        self.seen = []
+
+    async def on_revoked(self, partitions):
+        self.seen.append("revoked")
+
+    async def on_lost(self, partitions):
+        self.seen.append("lost")
+
+
+async def offsets(consumer, count):
+    return [(await consumer.next_record(WAIT_MS)).offset for _ in range(count)]
+
+
+async def committed():
+    async with Admin(PLAIN_ADDRESS) as admin:
+        return {row.partition.partition: row.committed for row in await admin.groups.lag("g")}.get(0)
+
+
+@each_protocol
+@staged
+async def test_a_member_that_works_longer_than_its_session_outlasts_a_rebalance(script, protocol):
+    await script.fill("t", 1, partitions=2)
+    events = Events()
+    async with script.consumer(protocol) as busy, script.consumer(protocol) as joiner:
+        await busy.subscribe("t", listener=events)
+        assert await offsets(busy, 1) == [0]
+        await joiner.subscribe("t")
+        waiting = asyncio.create_task(joiner.next_record(70_000))
+        await asyncio.sleep(60)
+        await busy.commit()
+        assert await busy.next_record(10_000) is None
+        assert await waiting is None
+        assert (events.seen, len(busy.assignment), len(joiner.assignment)) == (["revoked"], 1, 1)
+
+
+@each_protocol
+@staged
+async def test_a_slow_listener_can_commit_while_the_consumer_closes(script, protocol):
+    class Slow(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await asyncio.sleep(60)
+            await consumer.commit()
+
+    await script.fill("t", 1)
+    async with script.consumer(protocol, enable_auto_commit=False) as consumer:
+        await consumer.subscribe("t", listener=Slow())
+        await offsets(consumer, 1)
+    assert await committed() == 1
+
+
+@each_protocol
+@staged
+async def test_a_stalled_member_neither_commits_nor_returns_its_buffer(script, protocol):
+    await script.fill("t", 10)
+    events = Events()
+    async with script.consumer(protocol, max_poll_interval_ms=5000) as stalled:
+        await stalled.subscribe("t", listener=events)
+        assert await offsets(stalled, 1) == [0]
+        await asyncio.sleep(7)
+        async with script.consumer(protocol) as successor:
+            await successor.subscribe("t")
+            assert await offsets(successor, 10) == list(range(10))
+        with pytest.raises(UnknownMemberId, match="did not poll for max_poll_interval_ms"):
+            await stalled.commit()
+        assert await stalled.next_record(10_000) is None
+        assert (events.seen, await committed()) == (["lost"], 10)
+
+
+@each_protocol
+@staged
+async def test_a_stalled_member_does_not_commit_when_it_closes(script, protocol):
+    await script.fill("t", 2)
+    events = Events()
+    async with script.consumer(protocol, max_poll_interval_ms=5000) as stalled:
+        await stalled.subscribe("t", listener=events)
+        await offsets(stalled, 1)
+        await asyncio.sleep(7)
+    assert (events.seen, await committed()) == (["lost"], None)
+
+
+@each_protocol
+@staged
+async def test_a_stalled_member_cannot_commit_in_a_transaction(script, protocol):
+    await script.fill("t", 2)
+    producer = Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="x"))
+    async with producer, script.consumer(protocol, max_poll_interval_ms=5000, enable_auto_commit=False) as stalled:
+        await stalled.subscribe("t")
+        await offsets(stalled, 1)
+        await asyncio.sleep(7)
+        assert await stalled.next_record(0) is None  # it has not joined again yet
+        with pytest.raises(KafkaError):
+            async with producer.transaction():
+                await producer.send_offsets_to_transaction({T0: 1}, stalled.group_metadata())
+    assert await committed() is None
+
+
+@each_protocol
+@staged
+async def test_a_poll_times_out_while_a_transaction_holds_the_offsets(script, protocol):
+    await script.fill("t", 2)
+    producer = Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="x"))
+    async with producer, script.consumer(protocol) as consumer:
+        async with producer.transaction():
+            await producer.send_offsets_to_transaction({T0: 1}, "g")
+            await consumer.subscribe("t")
+            async with asyncio.timeout(11):
+                assert await consumer.next_record(10_000) is None
+        assert await offsets(consumer, 1) == [1]
+
+
+@staged
+async def test_an_automatic_commit_does_not_undo_a_later_one(script):
+    await script.fill("t", 3)
+    async with script.consumer("eager") as consumer:
+        await consumer.subscribe("t")
+        await offsets(consumer, 1)
+        await asyncio.sleep(6)
+        await offsets(consumer, 1)  # starts the automatic commit of offset 1
+        await consumer.commit()
+        await asyncio.sleep(1)
+        assert await committed() == 2
+
+
+@each_protocol
+@staged
+async def test_a_topic_that_appears_is_read_from_its_first_record(script, protocol):
+    async with script.consumer(protocol, reset="latest") as consumer:
+        await consumer.subscribe("t")
+        assert await consumer.next_record(5000) is None
+        assert any("'t' does not exist" in warning for warning in script.warnings)
+        await script.fill("t", 2)
+        assert await offsets(consumer, 2) == [0, 1]
+
+
+@each_protocol
+@staged
+async def test_an_added_partition_is_read_from_its_first_record(script, protocol):
+    await script.fill("t", 2)
+    cluster = ClusterSettings(metadata_max_age_ms=5000)
+    async with script.consumer(protocol, reset="latest", cluster=cluster) as consumer, Admin(PLAIN_ADDRESS) as admin:
+        await consumer.subscribe("t")
+        assert await consumer.next_record(5000) is None
+        await admin.grow_topic("t", 2)
+        await script.append("t", 1, partition=1)
+        assert (await consumer.next_record(WAIT_MS))[:3] == ("t", 1, 0)
+
+
+@staged
+async def test_a_restarted_static_leader_notices_added_partitions(script):
+    await script.fill("t", 0)
+    cluster = ClusterSettings(metadata_max_age_ms=5000)
+    for is_restarted in (False, True):
+        async with script.consumer("eager", group_instance_id="a", cluster=cluster) as consumer:
+            await consumer.subscribe("t")
+            assert await consumer.next_record(5000) is None
+            if is_restarted:
+                async with Admin(PLAIN_ADDRESS) as admin:
+                    await admin.grow_topic("t", 2)
+                await consumer.next_record(10_000)
+                assert len(consumer.assignment) == 2
+
+
+@each_protocol
+@staged
+async def test_a_position_is_not_committed_to_a_recreated_topic(script, protocol):
+    await script.fill("t", 3)
+    async with script.consumer(protocol) as consumer, Admin(PLAIN_ADDRESS) as admin:
+        await consumer.subscribe("t")
+        await offsets(consumer, 3)
+        await admin.delete_topic("t")
+        await script.fill("t", 5)
+        await asyncio.sleep(10)
+        await consumer.commit()
+        assert await committed() is None
+        assert await offsets(consumer, 5) == list(range(5))
+
+
+async def survive_refused_logins(script, consumer):
+    script.stage.network.refuses_logins = True
+    for socket in script.sockets:
+        socket.broker_end.abort()
+    with pytest.raises(SaslAuthenticationFailed):
+        await consumer.next_record(WAIT_MS)
+    await asyncio.sleep(10)
+    script.stage.network.heal()
+    await script.append("t", 1)
+    for _ in range(5):  # each task that was refused may have left its error
+        try:
+            return await consumer.next_record(WAIT_MS)
+        except SaslAuthenticationFailed:
+            continue
+    return None
+
+
+@each_protocol
+@staged
+async def test_a_member_outlives_refused_logins(script, protocol):
+    await script.fill("t", 0)
+    events = Events()
+    cluster = ClusterSettings(connection=ConnectionSettings(authenticate=script.stage.network.log_in))
+    async with script.consumer(protocol, address=SASL_ADDRESS, cluster=cluster) as consumer:
+        await consumer.subscribe("t", listener=events)
+        assert await consumer.next_record(5000) is None
+        assert await survive_refused_logins(script, consumer)
+        assert events.seen == []
+
+
+@staged
+async def test_a_share_member_outlives_refused_logins(script):
+    await script.fill("t", 0)
+    cluster = ClusterSettings(connection=ConnectionSettings(authenticate=script.stage.network.log_in))
+    async with ShareConsumer(SASL_ADDRESS, group="g", cluster=cluster) as consumer:
+        await consumer.subscribe("t")
+        assert await consumer.next_record(8000) is None
+        assert await survive_refused_logins(script, consumer)
