@@ -13,7 +13,7 @@ class HostRules:
     """Accepts localhost, IP addresses and `allowed_hosts`. `service` is the command that runs the service alone."""
 
     def __init__(self, service: str, allowed_hosts: Sequence[str]) -> None:
-        self._service = service
+        self._flags = f"`ottla serve --{service}-allow-host` or `ottla {service} --allow-host`"
         self._names = {_host_name(f"//{name}") for name in allowed_hosts} - {""}
 
     def refusal(self, method: str, headers: Headers) -> str | None:
@@ -21,14 +21,15 @@ class HostRules:
         host, origin = headers.get("host", ""), headers.get("origin")
         name = _host_name(f"//{host}")
         if name != "localhost" and name not in self._names and not _is_address(name):  # DNS rebinding needs a name
-            return (
-                f"The host name {name!r} is not allowed. "
-                f"Pass it to `ottla serve --{self._service}-allow-host` or `ottla {self._service} --allow-host`."
-            )
+            return f"The host name {name!r} is not allowed. Pass it to {self._flags}."
         if method in ("GET", "HEAD") or origin is None:
             return None
         is_own = origin.partition("://")[2] == host or _host_name(origin) in self._names  # a proxy may rewrite Host
-        return None if is_own else "Requests from other sites are not allowed."
+        if is_own:
+            return None
+        refused = "Requests from other sites are not allowed."
+        other = _host_name(origin)
+        return f"{refused} If {other!r} is your proxy, pass that name to {self._flags}." if other else refused
 
 
 def _host_name(url: str) -> str:
