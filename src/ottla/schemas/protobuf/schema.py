@@ -103,6 +103,10 @@ class ProtobufSchema(ParsedSchema):
             raise InvalidValue(f"expected a {message}, got a {name}")
         return self._targets.setdefault((generated, message), (name, self._message_class(name)))
 
+    def descriptor(self, message: str | None = None) -> Any:
+        """Return the descriptor of a message, by default the first. Raises `InvalidValue`."""
+        return self._files.pool.FindMessageTypeByName(self._select(message))
+
     def message_of(self, payload: bytes) -> str | None:
         """Return the full name of a payload's message, unless that is the first."""
         indexes = read_indexes(bytes(payload))[0]
